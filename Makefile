@@ -38,7 +38,7 @@ uninstall: setup ## remove it
 	@scripts/uninstall-extension.sh
 
 demo: setup ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
-	@ALSO_BUILD=sequential-inbox-demo scripts/install-extension.sh dev
+	@scripts/install-extension.sh dev
 	@$(with_postgres) "$$target/debug/sequential-inbox-demo"
 
 console: setup ## see what is stuck: the operators' web page, with an example
@@ -47,7 +47,7 @@ console: setup ## see what is stuck: the operators' web page, with an example
 quick: setup inbox.sql ## test the rules in inbox.sql, without the extension; takes a few minutes
 	@scripts/test.sh quick
 
-check: setup ## test the inbox and the Rust client; needs only Rust and PostgreSQL
+check: setup ## run all tests of the inbox and the Rust client that need no other tool
 	@scripts/test.sh inbox
 
 test-python: ## test the Python package
@@ -57,10 +57,10 @@ test-console: ## test the console in a browser
 test-python test-node test-spring test-console: setup
 	@scripts/test.sh $(@:test-%=%)
 
-test: setup ## test each implementation once; run it before a pull request
+test: setup ## test the extension and the Rust client; run it before a pull request
 	@scripts/test.sh first
 
-test-more: setup ## run all other tests: brokers, browser, tools, more drivers and old releases
+test-more: setup ## run all other tests: Python, Node, Spring, brokers, the console and slow tests
 	@scripts/test.sh second
 
 test-all: ## run both, in both editions, with each Postgres (MAJORS="15 17")
@@ -75,7 +75,7 @@ fuzz: setup ## random concurrent histories (MINUTES=n SEED=n)
 
 chaos_test = cargo run --quiet --package inbox-chaos -- $(SEED:%=--seed=%) $(CONSUMERS:%=--consumers=%)
 chaos: private-install ## kill consumers, sessions, servers and brokers (DURATION=seconds SEED=n)
-	@scripts/setup/brokers.sh
+	@$(with_postgres) . scripts/lib/packages.sh && need pgbouncer rabbitmq
 	@$(with_postgres) $(chaos_test) $(DURATION:%=--duration=%)
 	@$(with_postgres) $(chaos_test) --stream=100000
 	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
@@ -86,7 +86,7 @@ bench: private-install ## compare the speed with hand-written SQL (ARGS="--only 
 examples: private-install ## run every example through the conformance suite
 	@scripts/examples.sh
 
-conformance_test = cargo test "$${other_crates[@]}" --test conformance -- rust_or_yours
+conformance_test = cargo test "$${core_crates[@]}" --test conformance -- rust_or_yours
 conformance: $(if $(EDITION),,private-install) ## run your own client through it (DRIVER=command TRAITS="…" EDITION=inbox.sql)
 ifeq ($(EDITION),)
 	@$(with_postgres) $(conformance_test)

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # What `make console` runs: the console, on a throwaway server with a shop that has stuck orders.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 cargo build --quiet --package sequential-inbox-console

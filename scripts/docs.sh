@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Builds the documentation as a book with mdBook, which it installs into target/tools if it is missing (some minutes).
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 
 for tool in mdbook@0.5.4 mdbook-mermaid@0.17.1; do
@@ -13,9 +12,7 @@ source=$target/book-source
 rm -rf "$source" "$target/book"
 mkdir -p "$source/src"
 cp docs/book.toml "$source"
-git ls-files --cached --others --exclude-standard | while IFS= read -r file; do
-    [ ! -f "$file" ] || cp --parents "$file" "$source/src"
-done
+project_files '*' | xargs --delimiter='\n' cp --parents --target-directory="$source/src"
 sed 's|](|](docs/|; s|](docs/\.\./|](|' docs/SUMMARY.md >"$source/src/SUMMARY.md"
 mdbook-mermaid install "$source"
 mdbook build "$source" --dest-dir "$target/book"

@@ -4,10 +4,9 @@
 #     scripts/examples.sh                 all tests
 #     scripts/examples.sh django java     those whose names contain one of these words
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 
 scripts/setup/examples.sh
 export EXAMPLES_BUILD=$target/examples
-RUST_TEST_THREADS=$conformance_threads exec cargo test "${other_crates[@]}" --test conformance -- "$@"
+RUST_TEST_THREADS=$conformance_threads exec cargo test --workspace --exclude="$extension" --all-features --test conformance -- "$@"

@@ -2,12 +2,10 @@
 # Builds the extension, and installs it into the private Postgres of `make setup`.
 #
 #     scripts/install-extension.sh release [FOLDER]    with optimisation
-#     scripts/install-extension.sh dev [FOLDER]        quick to build
+#     scripts/install-extension.sh dev [FOLDER]        quick to build; also builds the demo
 #
 # With a FOLDER, the files go there instead, under the paths of the installed Postgres. `make install` passes DESTDIR or `/`.
-# ALSO_BUILD can name another crate, which then shares the dependencies and the cores.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 . scripts/lib/copy.sh
 load_setup
@@ -18,7 +16,9 @@ destination=${2:-}
     fail "a copy of $installed_pg_config still uses the original's folders: use Debian's Postgres, or let make install one"
 built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$extension.so
 heading "building the extension ($profile) for Postgres $PG"
-cargo build --profile "$profile" "${extension_crate[@]}" ${ALSO_BUILD:+"--package=$ALSO_BUILD"}
+# The demo shares the dependencies and the cores. Without it, their features would differ, and `make test` compile them again.
+[ "$profile" != dev ] || extension_crate+=(--package=sequential-inbox-demo)
+cargo build --profile "$profile" "${extension_crate[@]}"
 
 scripts=$target/scripts
 version=$(project_version)

@@ -6,7 +6,6 @@
 #     scripts/lint.sh doc       documentation of the Rust code
 #     scripts/lint.sh scripts   shell, and the Java outside sdk/; scripts/sdk/ lints the rest
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 
@@ -18,15 +17,16 @@ format)
     ;;
 clippy)
     cargo clippy "${extension_crate[@]}" --all-targets -- -D warnings
+    cargo clippy "${core_crates[@]}" --all-targets -- -D warnings
     cargo clippy "${other_crates[@]}" --all-targets -- -D warnings
     ;;
 doc)
     export RUSTDOCFLAGS=-Dwarnings
-    cargo doc --no-deps "${extension_crate[@]}"
-    cargo doc --no-deps "${other_crates[@]}"
+    # With the demo, pgrx can use the bindings of the debug build.
+    cargo doc --no-deps "${extension_crate[@]}" --package=sequential-inbox-demo
+    cargo doc --no-deps --workspace --exclude="$extension" --all-features
     ;;
 scripts)
-    # shellcheck source=scripts/lib/examples.sh
     . scripts/lib/examples.sh
     need shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh

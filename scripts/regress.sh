@@ -13,7 +13,6 @@
 # If INBOX_SQL names a file, such as client/inbox.sql, it is installed instead of the extension. Results are kept under
 # target/, and differences are printed.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 
@@ -62,6 +61,7 @@ select_tests() {
         fi
         tests+=("$name")
     done
+    [ ${#tests[@]} != 0 ] || [ "$*" = setup ] || fail "no test is selected"
 }
 
 # compare ARGUMENT…: runs a test, and compares its output with the expected one.

@@ -2,7 +2,6 @@
 # Runs all tests, with their repeats, on each Postgres in pgrx.toml, or only on MAJORS="16 18". Prints a line for each,
 # and keeps the complete output in target/test-all/.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 
 unset PG_CONFIG
@@ -24,7 +23,7 @@ for major in ${MAJORS:-$majors}; do
     count=$(grep -E '^[0-9]+ passed, [0-9]+ failed$' "$log" | tail -n 1 || true)
     line="Postgres $major: $verdict: ${count:-stopped early}, $((took / 60)) min $((took % 60)) s"
     say "$line"
-    grep -E '^(FAILED|skipped): ' "$log" | sort -u | sed 's/^/    /' || true
+    grep -E '^(FAILED|not tested): ' "$log" | sort -u | sed 's/^/    /' || true
     summary+=("$line")
 done
 

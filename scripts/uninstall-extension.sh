@@ -2,7 +2,6 @@
 # Removes the extension from the installed Postgres. Run DROP EXTENSION in all databases first. Otherwise, the
 # tables stay, but the functions fail.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/lib/common.sh"
 load_setup
 

@@ -3,7 +3,7 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-#[path = "suite/operation/load.rs"]
+#[path = "suite/slow/operation/load.rs"]
 mod load;
 
 use std::{env, fs, path::Path, thread};

@@ -21,7 +21,7 @@ jobs:
     container:
       image: rust:1.95.0-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: 60
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:

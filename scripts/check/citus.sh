@@ -2,7 +2,6 @@
 # What `make check-citus` runs: tests with Citus, on the PostgreSQL whose pg_config is in CITUS_PG_CONFIG. Not part of `make
 # test`, because Citus has to be installed there.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 [ -n "${CITUS_PG_CONFIG:-}" ] || fail "set CITUS_PG_CONFIG to the pg_config of a PostgreSQL that has Citus"

@@ -3,7 +3,6 @@
 # docs/ is in the table of contents, and the Makefile has each target that a page names. Links to other sites are not
 # checked.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 without_code() { awk '/^ *```/ { is_code = !is_code; next } !is_code' "$1"; }
@@ -29,7 +28,8 @@ check_link() {
     fi
 }
 
-for page in $(markdown_pages) docs/SUMMARY.md; do
+pages=$(project_files '*.md')
+for page in $pages; do
     for link in $(links "$page"); do
         file=${link%%#*}
         check_link "$page" "$link" "${file:+$(dirname "$page")/}${file:-$page}"
@@ -38,15 +38,18 @@ for page in $(markdown_pages) docs/SUMMARY.md; do
         grep -q "^$make_target:" Makefile || complain "$page: there is no make $make_target"
     done
 done
-while read -r link; do
+runbooks=$(grep -oP 'runbook_url: \K.*' monitoring/alerts.yml) || fail "no alert has a link"
+for link in $runbooks; do
     check_link monitoring/alerts.yml "$link" "${link%%#*}"
-done < <(sed -n 's/.*runbook_url: //p' monitoring/alerts.yml)
+done
 
 # Users have copies of older alerts, and servers with older error messages.
 for link in docs/{failures.md#dead-letters,retention.md#{housekeeping,choose-a-retention},connections.md#the-brokers-timeouts}; do
     check_link "the alerts of 0.8.0" "$link" "${link%%#*}"
 done
-for link in $(grep -rh --after-context=2 --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u); do
+hints=$(grep -rh --after-context=2 --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u) ||
+    fail "no HINT has a link"
+for link in $hints; do
     check_link "a HINT in sql/" "$link" "${link%%#*}"
 done
 

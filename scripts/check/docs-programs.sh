@@ -3,11 +3,8 @@
 # that fails once. Then checks the dependencies of docs/rust.md, and runs its test. The scripts in scripts/sdk do that for
 # the other guides, and examples/kafka/tests runs the services of all four.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/on-server.sh
 . scripts/lib/on-server.sh
-# shellcheck source=scripts/lib/docs.sh
 . scripts/lib/docs.sh
 cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
 

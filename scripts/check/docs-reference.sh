@@ -3,7 +3,6 @@
 # functions of each access. Compares docs/metrics.md with inbox_metrics(): name, type and unit. The server is the one that
 # PGHOST, PGPORT and PGUSER (a superuser) name, or a new one. It must preload the library.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck disable=SC2034 # used by on-server.sh
 cluster_options=(--preload)
@@ -90,5 +89,7 @@ on_page() {
     ' docs/reference.md docs/metrics.md
 }
 
-diff <(on_page | sort) <(in_catalog | sort) || fail "the documentation (<) differs from the catalog (>)"
+documented=$(on_page | sort)
+existing=$(in_catalog | sort)
+diff <(say "$documented") <(say "$existing") || fail "the documentation (<) differs from the catalog (>)"
 say "docs/reference.md and docs/metrics.md match the catalog"

@@ -12,12 +12,11 @@
 #     SELECT inbox_claim('billing', 'evt-7');  -- => t
 #     SELECT inbox_claim(NULL, 'evt-7');       -- => ERROR 22004
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/on-server.sh
 
-pages=("$@")
-[ $# != 0 ] || mapfile -t pages < <(markdown_pages)
+pages=${*:-$(project_files '*.md')}
+pages=$(grep --files-with-matches '^```sql$' $pages) || fail "a page is missing, or none has SQL"
 
 scratch=$(mktemp -d)
 database=docs_$$
@@ -52,8 +51,7 @@ run() {
 }
 
 wrong=0
-for page in "${pages[@]}"; do
-    grep -q '^```sql$' "$page" || continue
+for page in $pages; do
     on_database postgres --command="CREATE DATABASE $database TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
     # These pages install into a schema that is not in the search_path.
     case ${page#docs/} in

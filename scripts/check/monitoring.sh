@@ -2,7 +2,6 @@
 # Checks the files in monitoring/. Alerts and dashboard may only use metrics that inbox_metrics() returns. The tests of the
 # alerts must pass, and a role with monitor access must be able to run the queries of both exporters, in both editions.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 # shellcheck disable=SC2034 # used by on-server.sh
@@ -58,6 +57,7 @@ for edition in "${editions[@]}"; do
     expected=$(on_database "$edition" --tuples-only --no-align --command="
         SELECT format('%s{%s}', name, (SELECT string_agg(format('%s=%s', key, value), ',' ORDER BY key) FROM jsonb_each(labels)))
         FROM inbox_metrics()")
+    [ -n "$expected" ] || fail "the $edition edition has no metrics"
     missing=$(comm -23 <(sort <<<"$expected") <(scrape "$edition" | sort))
     [ -z "$missing" ] || fail "$file does not export: $missing"
     say "$file: postgres_exporter serves all $(wc -l <<<"$expected") series of the $edition edition"

@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
 # Runs tests/programs/other-drivers: the claim with Diesel, SeaORM and sqlx 0.8, and a consumer with deadpool-postgres 0.14.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/on-server.sh
 . scripts/lib/on-server.sh
 . scripts/lib/packages.sh
 

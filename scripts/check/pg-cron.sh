@@ -2,20 +2,14 @@
 # Schedules the job in docs/production.md (the ```sql pg_cron blocks) on a new server with pg_cron, and waits until it has
 # run. Debian has pg_cron for its own Postgres only.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 load_setup
 
-if [ -z "${PGHOST:-}" ]; then
-    need_extension pg_cron "postgresql-$PG-cron"
-    cargo build --quiet --package throwaway-cluster
-    exec "$target/debug/throwaway-cluster" run --no-fsync --preload=pg_cron \
-        --conf=cron.database_name=postgres --conf=cron.use_background_workers=on \
-        -- "$root/scripts/check/pg-cron.sh"
-fi
+need_extension pg_cron "postgresql-$PG-cron"
+cluster_options=(--preload=pg_cron --conf=cron.database_name=postgres --conf=cron.use_background_workers=on)
+. scripts/lib/on-server.sh
 
-PATH=$pg_bindir:$PATH
 psql=(psql --no-psqlrc --quiet --set=ON_ERROR_STOP=1 --dbname=postgres --tuples-only --no-align)
 
 "${psql[@]}" --command="CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox"

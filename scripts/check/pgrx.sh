@@ -1,21 +1,13 @@
 #!/usr/bin/env bash
-# Runs `cargo pgrx test`. That installs a library with the tests in it, so it gets a second copy of Postgres,
-# and other tests can use the release library at the same time. A copy of conda-forge's Postgres still uses the folders
-# of the original. There, nothing else may run during the tests, and the release library is installed again afterwards.
+# Runs `cargo pgrx test`. That installs a library with the tests in it, so nothing else may use the private Postgres
+# meanwhile. The release library is installed again afterwards.
 #
 #     scripts/check/pgrx.sh build       compiles cargo-pgrx and the tests, which takes some minutes
 #     scripts/check/pgrx.sh test        runs them
-#     scripts/check/pgrx.sh has-copy    succeeds if the copy works
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-. scripts/lib/copy.sh
+. scripts/lib/packages.sh
 load_setup
-
-# The path stays the same, or pgrx would generate its bindings again.
-copy=$(private_dir)/pgrx-$feature
-
-has_copy() { stays_in "$copy" "$(pg_config_in "$copy")"; }
 
 # It must have the version of the library. Its default features are only for downloading Postgres.
 install_cargo_pgrx() {
@@ -36,10 +28,6 @@ write_settings() {
 prepare() {
     # Cargo locks the folder that it compiles into, and each `cargo test` of the other crates would wait.
     export CARGO_TARGET_DIR=$target/cargo-pgrx
-    if has_copy; then
-        PG_CONFIG=$(pg_config_in "$copy")
-        PGRX_PG_CONFIG_PATH=$PG_CONFIG
-    fi
     install_cargo_pgrx
     write_settings
 }
@@ -57,16 +45,14 @@ run_tests() (
     USER=$(id -un) cargo pgrx test "$feature" "${arguments[@]}"
 )
 
-copy_postgres "$copy"
 case ${1:-} in
 build)
     prepare
     cargo test --no-run --no-default-features --features "$feature pg_test"
     ;;
 test)
-    has_copy || trap 'scripts/install-extension.sh release' EXIT
+    trap 'scripts/install-extension.sh release' EXIT
     run_tests
     ;;
-has-copy) has_copy ;;
-*) fail "expected build, test or has-copy, not '${1:-}'" ;;
+*) fail "expected build or test, not '${1:-}'" ;;
 esac

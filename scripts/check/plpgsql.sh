@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Checks all PL/pgSQL functions of the extension with plpgsql_check. Debian has it for its own Postgres only.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 load_setup
@@ -22,6 +21,7 @@ LEFT JOIN pg_trigger t ON t.tgfoid = p.oid
 CROSS JOIN plpgsql_check_function_tb(p.oid, coalesce(t.tgrelid, 0), fatal_errors => false, other_warnings => false, performance_warnings => false, security_warnings => true) AS c
 WHERE p.proname ~ '^_?inbox_' AND NOT c.message ^@ 'composite OUT variable'
   AND c.message <> 'never read variable "ignored"';
+SELECT 'no function was checked' WHERE NOT EXISTS (SELECT FROM pg_proc WHERE proname ~ '^_?inbox_');
 ROLLBACK;
 SQL
 )

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Runs `make setup` on a mock of an installed Postgres, and checks the private copy.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 # Only its owner can enter this folder, as with /root.

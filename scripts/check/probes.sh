@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
 # Gives the set-up tools that exist but do not work, and a mock of apt, and checks what it does about them.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 mocks=$(mktemp -d --tmpdir="$target")

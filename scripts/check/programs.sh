@@ -1,11 +1,8 @@
 #!/usr/bin/env bash
 # Runs the unchanged example programs of versions 0.3.0 to 0.9.0. Each must write the expected ledger.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/on-server.sh
 . scripts/lib/on-server.sh
-# shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
 cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-for-0-5-0 --bin program-for-0-6-0 \
@@ -13,7 +10,7 @@ cargo build --quiet "${other_crates[@]}" --bin program-for-0-3-0 --bin program-f
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 installs=("--file=$PWD/client/inbox.sql")
-! in_tier repeats || installs+=('--command=CREATE EXTENSION sequential_inbox')
+! with_repeats || installs+=('--command=CREATE EXTENSION sequential_inbox')
 log=$EXAMPLES_BUILD/program.log
 database=programs_$$
 running=
@@ -117,4 +114,4 @@ for version in 0.7.0 0.8.0 0.9.0; do
     done
 done
 
-if in_tier repeats; then "$root/scripts/check/other-drivers.sh"; fi
+if with_repeats; then "$root/scripts/check/other-drivers.sh"; fi

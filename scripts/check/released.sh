@@ -2,7 +2,6 @@
 # Checks that released scripts have not changed, and that the library still has all C functions that they name (G13). An
 # older extension needs them until somebody upgrades it.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 load_setup
 
@@ -25,6 +24,7 @@ library=$("$PG_CONFIG" --pkglibdir)/$extension.so
 [ -e "$library" ] || fail "$library is missing: run make private-install"
 # Postgres looks for a second symbol of each function, pg_finfo_…
 wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" sql/released/*.sql sql/extension/*.sql | sort -u)
+[ -n "$wanted" ] || fail "no script names a C function"
 # Postgres starts the background workers by these names.
 wanted+=$'\nsequential_inbox_launcher_main\nsequential_inbox_worker_main'
 missing=$(comm -23 <(sort -u <<<"$wanted") <(nm --dynamic --defined-only "$library" | awk '{ print $NF }' | sort -u))

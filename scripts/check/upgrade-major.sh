@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
 # Tests pg_upgrade from Postgres PG to Postgres TO, which is 18 by default. Installs the extension into both.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 to=${TO:-18}

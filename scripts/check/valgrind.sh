@@ -3,9 +3,8 @@
 # invalid access with the extension in its stack.
 #
 # Errors in Postgres itself do not count, because a normal build has some that are harmless. Leaks are not checked here:
-# tests/suite/operation/memory.rs watches how much memory a session takes.
+# tests/suite/slow/operation/memory.rs watches how much memory a session takes.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 load_setup
@@ -14,12 +13,6 @@ port=5432
 
 need valgrind
 
-as_server_user=()
-if am_root; then
-    need sudo
-    as_server_user=(sudo -n -u "$server_user")
-fi
-
 # The server listens only on a socket in this folder, so the port does not matter.
 place=$(mktemp -d /var/tmp/valgrind-XXXXXX)
 chmod 755 "$place"
@@ -27,7 +20,7 @@ if am_root; then chown "$server_user" "$place"; fi
 server=
 tidy() {
     if [ -n "$server" ]; then
-        "${as_server_user[@]}" "$pg_bindir/pg_ctl" stop --silent --mode=immediate --pgdata="$place/data" || true
+        as_server_user "$pg_bindir/pg_ctl" stop --silent --mode=immediate --pgdata="$place/data" || true
         wait "$server" || true
     fi
     rm -rf "$place"
@@ -35,7 +28,7 @@ tidy() {
 trap tidy EXIT
 
 cd "$place"
-"${as_server_user[@]}" "$pg_bindir/initdb" --pgdata=data --username=postgres --auth=trust \
+as_server_user "$pg_bindir/initdb" --pgdata=data --username=postgres --auth=trust \
     --encoding=UTF8 --no-locale --no-sync >/dev/null
 cat >>data/postgresql.conf <<CONF
 listen_addresses = ''
@@ -48,7 +41,7 @@ authentication_timeout = 10min
 CONF
 
 # Each process has its own log, so that stacks do not mix.
-"${as_server_user[@]}" valgrind --quiet --leak-check=no --num-callers=40 --error-limit=no \
+as_server_user valgrind --quiet --leak-check=no --num-callers=40 --error-limit=no \
     --log-file="$place/memcheck.%p" "$pg_bindir/postgres" -D "$place/data" >"$place/server.log" 2>&1 &
 server=$!
 deadline=$((SECONDS + 120))

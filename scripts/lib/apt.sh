@@ -1,5 +1,4 @@
 # Sourced by packages.sh: gets Debian packages, and changes as little of the system as it can.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 # Debian asks this program whether a package may start its service.

@@ -1,8 +1,6 @@
 # Sourced, after common.sh, by scripts that test in a new, minimal Debian. Needs root, or a sudo that asks no password.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 debian=$target/chroot/root-$$

@@ -1,5 +1,4 @@
 # Sourced by all scripts: folders, the wanted Postgres, and messages.
-# shellcheck shell=bash
 # shellcheck disable=SC2034 # the other scripts use these variables
 
 set -euo pipefail
@@ -56,10 +55,12 @@ PG=${PG:-$(installed_major || say "${majors%% *}")}
 [[ " $majors" == *" $PG "* ]] || fail "PG=$PG is not supported. pgrx.toml lists: $majors"
 feature=pg$PG
 
-# The extension needs the feature of exactly one major, and the other crates need all their features. So cargo is called
-# twice. All scripts use the same features, so that cargo compiles each crate once. scripts/test.sh narrows them with CRATES.
+# Cargo compiles a dependency again if another selection of crates gives it other features, so the scripts share these
+# three: the extension, what `make test` tests, and the rest.
 extension_crate=(--package "$extension" --no-default-features --features "$feature")
-read -ra other_crates <<<"${CRATES:---workspace --exclude=$extension} --all-features"
+core=(sequential-inbox sequential-inbox-tests inbox-conformance inbox-fuzz throwaway-cluster)
+core_crates=("${core[@]/#/--package=}" --all-features)
+other_crates=(--workspace "--exclude=$extension" "${core[@]/#/--exclude=}" --all-features)
 
 # The conformance tests mostly wait: six at once take hardly longer than one.
 conformance_threads=${RUST_TEST_THREADS:-6}
@@ -123,11 +124,10 @@ load_setup() {
 
 # build_programs NAME…: compiles these Rust programs into target/debug. scripts/test.sh has done so for its scripts, which
 # would otherwise wait for cargo's lock while it compiles something else.
-build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet "${other_crates[@]}" "${@/#/--bin=}"; }
+build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet --workspace --exclude="$extension" --all-features "${@/#/--bin=}"; }
 
-# in_tier 1|2|repeats: whether the tests of `make test`, those of `make test-more`, or their repeats with other editions
-# and versions are wanted. scripts/test.sh says so in TIERS. Without it, all are.
-in_tier() { [[ " ${TIERS:-$1} " == *" $1 "* ]]; }
+# Whether tests are repeated with the other edition, and with more versions. `make test` and `make test-more` say no.
+with_repeats() { [ "${REPEATS:-yes}" != no ]; }
 
 # on_database DATABASE OPTION…: runs psql, which ends at the first error.
 on_database() {
@@ -138,9 +138,8 @@ on_database() {
 
 project_version() { sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml"; }
 
-# Prints the Markdown files of the project, except the book's table of contents.
-markdown_pages() {
-    git ls-files --cached --others --exclude-standard -- '*.md' | grep -vx docs/SUMMARY.md | while IFS= read -r page; do
-        [ ! -f "$page" ] || printf '%s\n' "$page"     # deleted, but not committed yet
-    done
+# project_files PATTERN: prints the files of this name, and fails if there is none. A source archive has no git to ask.
+project_files() {
+    find "$root" -mindepth 1 -type d \( -name '.*' -o -name target -o -name node_modules -o -name venv -o -path "$target" \) \
+        -prune -o -type f -name "$1" -printf '%P\n' | sort | grep . || fail "there is no file $1"
 }

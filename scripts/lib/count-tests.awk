@@ -34,6 +34,6 @@
 # Our scripts print a line for each test, and no closing line. Numbered lines are from pg_regress or Node.
 /^(not )?ok [0-9]+( |$)/ { next }
 /^ok / { ok++ }
-/^not ok / { bad++ }
+/^(not ok|skipped:) / { bad++ }
 
 END { print ok + 0, bad + 0 }

@@ -1,9 +1,11 @@
 # Sourced, after common.sh, by scripts that run the programs of the manual. To run one, they also need on-server.sh.
-# shellcheck shell=bash
 # shellcheck disable=SC2154,SC2016 # common.sh sets the variables, and the backticks are Markdown
 
 # page_code PAGE LANGUAGE: prints the page's first block of this language.
-page_code() { awk -v start='```'"$2" 'is_code && /^```/ { exit } is_code; $0 == start { is_code = 1 }' "$root/$1"; }
+page_code() {
+    awk -v start='```'"$2" 'is_code && /^```/ { exit } is_code; $0 == start { is_code = 1 }' "$root/$1" | grep '' ||
+        fail "$1 has no block of $2"
+}
 
 # save_page_files PAGE: writes the files of a guide into the current folder. The sentence before each block ends with the
 # file's name, as in "Save this as `handler.py`:". tests/programs/guide/build.rs follows the same rule.
@@ -14,7 +16,9 @@ save_page_files() {
         match($0, / (as|to) `[^` ]+`:$/) {
             file = substr($0, RSTART + 5, RLENGTH - 7)
             system("mkdir -p \"$(dirname " file ")\"")
-        }' "$root/$1"
+            files++
+        }
+        END { exit !files }' "$root/$1" || fail "$1 names no file"
 }
 
 # run_page_test PAGE MIGRATION COMMAND…: runs a guide's test in a new database. That gets the inbox and the file MIGRATION,

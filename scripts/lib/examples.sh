@@ -1,5 +1,4 @@
 # Sourced, after common.sh, by scripts that run or check the examples. Their libraries come from PyPI, npm and Debian.
-# shellcheck shell=bash
 # shellcheck disable=SC2034,SC2154 # the other scripts use our variables, and common.sh sets the rest
 
 . scripts/lib/packages.sh

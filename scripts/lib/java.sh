@@ -1,5 +1,4 @@
 # Sourced, after common.sh, by scripts that build with Maven.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 . scripts/lib/packages.sh

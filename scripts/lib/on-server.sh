@@ -1,6 +1,5 @@
 # Sourced, after common.sh, by scripts that need a server. They use the one that PGHOST, PGPORT and PGUSER (a superuser)
 # name. Without PGHOST, the script starts again on a throwaway cluster. The array `cluster_options` can have options for it.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 if [ -z "${PGHOST:-}" ]; then

@@ -1,14 +1,11 @@
 # Sourced, after common.sh, by scripts that need Debian packages or cargo tools, and by those that make a release.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 # Finished packages go here.
 # shellcheck disable=SC2034 # the other scripts use it
 packages=$target/package
 
-# shellcheck source=scripts/lib/apt.sh
 . scripts/lib/apt.sh
-# shellcheck source=scripts/lib/probes.sh
 . scripts/lib/probes.sh
 
 # The Debian packages of the tools that are not named like their package.

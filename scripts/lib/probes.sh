@@ -1,6 +1,5 @@
 # Sourced by packages.sh: finds out whether a tool works. A file of its name does not show that: it can be too old,
 # incomplete, or a version manager's shim with nothing behind it.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 rust_version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")

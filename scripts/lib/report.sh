@@ -1,5 +1,4 @@
 # Sourced, after common.sh, by scripts/test.sh: runs checks and suites, also at the same time, and counts their tests.
-# shellcheck shell=bash
 # shellcheck disable=SC2154 # common.sh sets these
 
 # begin_report NAME: empties the folder for the output of the steps.
@@ -47,38 +46,21 @@ suite() { must_test=yes run "$@"; }
 # Ctrl-C does not reach commands in the background.
 trap 'kill 0' INT
 
-# The process id of each NAME.
-declare -A background=()
-
-# in_background NAME COMMAND… [--then COMMAND…]…: runs them in turn.
-in_background() {
-    in_turn "${@:2}" &
-    background[$1]=$!
-}
-
-in_turn() {
-    local word command=()
-    for word in "$@" --then; do
-        if [ "$word" = --then ]; then
-            "${command[@]}"
-            command=()
-        else
-            command+=("$word")
-        fi
+# together FUNCTION…: runs them at the same time. `run` never fails, so a failure here means that some steps have not run.
+together() {
+    local name
+    local -A pids
+    for name; do
+        "$name" &
+        pids[$name]=$!
+    done
+    for name; do
+        wait "${pids[$name]}" || run "the remaining steps of $name" false
     done
 }
 
-# wait_for_background [--except NAME…]: `run` never fails, so a failure here means that some steps have not run.
-wait_for_background() {
-    local name status
-    for name in "${!background[@]}"; do
-        [[ " $* " != *" $name "* ]] || continue
-        status=0
-        wait "${background[$name]}" || status=$?
-        unset "background[$name]"
-        [ "$status" = 0 ] || run "the remaining steps of $name" false
-    done
-}
+# not_tested TEXT: for the summary.
+not_tested() { say "not tested: $1" >>"$logs/not-tested.log"; }
 
 # Prints the time of each step and the failures again, and counts all tests. Fails if one of them has.
 summarize() {
@@ -86,7 +68,7 @@ summarize() {
     heading "Postgres $PG, after $SECONDS s"
     cat "$logs/times"
     cat "$logs/problems" 2>/dev/null || true
-    grep -hs '^skipped: ' "$logs"/*.log | sort -u || true
+    grep -hs '^not tested: ' "$logs"/*.log | sort -u || true
     read -r passed failed < <(awk '{ ok += $1; bad += $2 } END { print ok, bad }' "$logs/counts")
     say "$passed passed, $failed failed"
     [ "$failed" = 0 ]

@@ -3,9 +3,7 @@
 # the private Postgres. `make test` does not run this, because the extension is then missing. An argument names the folder
 # of the archive.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 load_setup
 

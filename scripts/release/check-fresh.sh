@@ -4,14 +4,11 @@
 #
 #     scripts/release/check-fresh.sh [SUITE…]    by default Debian 12 and 13
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/chroot.sh
 . scripts/lib/chroot.sh
 
 # Behind a proxy with its own certificate, downloads only work if the new system trusts what this one trusts.
 own_certificates=/usr/local/share/ca-certificates
-trust=({PIP_CERT,NODE_EXTRA_CA_CERTS}"=/etc/ssl/certs/ca-certificates.crt")
 
 [ $# != 0 ] || set -- bookworm trixie
 for suite; do
@@ -23,7 +20,7 @@ for suite; do
     inside none git -c advice.detachedHead=false clone --quiet /tmp/bundle "/root/$extension"
     for goal in demo test; do
         heading "make $goal on Debian $suite"
-        inside host "${trust[@]}" env --chdir="/root/$extension" make "$goal"
+        inside host env --chdir="/root/$extension" make "$goal"
     done
     say "make demo and make test work on a new Debian $suite"
 done

@@ -76,7 +76,9 @@ expect t postgres "SELECT preloaded FROM inbox_settings"
 echo "created and used: $version"
 
 # An older version keeps its claims when it is upgraded.
-while IFS= read -r old; do
+older=$(sql postgres "SELECT version FROM pg_available_extension_versions
+    WHERE name = '$extension' AND version NOT IN ('$version', 'unpackaged') ORDER BY 1")
+for old in ${older:?the package has no older version}; do
     database=from_${old//[^a-z0-9]/_}
     sql postgres "CREATE DATABASE $database"
     sql "$database" "CREATE EXTENSION $extension VERSION '$old'"
@@ -89,8 +91,7 @@ while IFS= read -r old; do
     expect "$version" "$database" "SELECT extversion FROM pg_extension WHERE extname = '$extension'"
     expect f "$database" "SELECT inbox_claim('billing', 'evt-7')"
     echo "upgraded: $old -> $version"
-done < <(sql postgres "SELECT version FROM pg_available_extension_versions
-    WHERE name = '$extension' AND version NOT IN ('$version', 'unpackaged') ORDER BY 1")
+done
 
 # dpkg replaces files and never writes into them. So a running server keeps the library that it has loaded.
 started=$(sql postgres "SELECT pg_postmaster_start_time()")

@@ -3,9 +3,7 @@
 # dependencies. Then check-package-inside.sh installs, uses and removes the extension in a new Debian. With the folder of a
 # release as argument, check-release-inside.sh then runs both packages and the Python wheel there.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/chroot.sh
 . scripts/lib/chroot.sh
 load_setup
 
@@ -36,9 +34,9 @@ contents=$(dpkg-deb --fsys-tarfile "$package" | tar --list)
 share=./usr/share/postgresql/$PG/extension
 wanted=("./usr/lib/postgresql/$PG/lib/$extension.so" "$share/$extension.control"
     "$share/$extension--$(project_version).sql")
-while IFS= read -r script; do
+for script in sql/released/"$extension"--*.sql; do
     wanted+=("$share/$(basename "$script")")
-done < <(find sql -name "$extension--*.sql")
+done
 for picture in docs/images/*.png; do
     wanted+=("./usr/share/doc/$name/$picture")
 done

@@ -2,7 +2,6 @@
 # Checks that the client's crate can be published: its archive has the right files, it builds on its own, and its
 # documentation has no broken link. Uploads nothing.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 crate=sequential-inbox

@@ -1,11 +1,8 @@
 #!/usr/bin/env bash
 # Installs each file that release.sh has made outside the checkout, and runs its main job.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
-# shellcheck source=scripts/lib/on-server.sh
 . scripts/lib/on-server.sh
 
 version=$(project_version)

@@ -4,9 +4,7 @@
 # The vulnerabilities come from a git repository. ADVISORIES can name a clone of it. If there is none and it cannot be
 # downloaded, the script skips this check and exits with 3.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 need_cargo_tool cargo-deny 0.20.2
 deny=(cargo deny --workspace --all-features)

@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
 # Makes the source archive for PGXN from the last commit, in target/package/.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 version=$(git show HEAD:META.json | sed -n 's/^  "version": "\(.*\)",$/\1/p')

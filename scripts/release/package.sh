@@ -10,9 +10,7 @@
 #
 # DEBFULLNAME and DEBEMAIL name the maintainer. The default is an address that does not exist.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 version=$(debian_version)

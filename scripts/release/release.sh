@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
 # Fills target/package/VERSION/ with all that a release publishes, and with the checksums.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 
 # The source archive has the last commit, and the other files must match it.

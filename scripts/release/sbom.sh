@@ -2,9 +2,7 @@
 # Writes the software bills of materials of the extension and the client to target/sbom/, in CycloneDX's JSON. They list
 # the version, licence and checksum of each dependency on this platform.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/packages.sh
 . scripts/lib/packages.sh
 need_cargo_tool cargo-cyclonedx 0.5.9
 

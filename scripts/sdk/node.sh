@@ -4,14 +4,11 @@
 #     scripts/sdk/node.sh build             the package, its examples and its conformance driver, into target/
 #     scripts/sdk/node.sh lint              the linter on all TypeScript and JavaScript; the build checks the types
 #     scripts/sdk/node.sh package FOLDER    the file for npm install
-#     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it; TIERS selects a part
+#     scripts/sdk/node.sh test              installs it as docs/node.md says, and tests it
 
 caller=$PWD
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
-# shellcheck source=scripts/lib/docs.sh
 . scripts/lib/docs.sh
 
 work=$target/sdk/node
@@ -69,14 +66,9 @@ test_package() {
     local files=(sdk/node/test/*.test.ts)
     files=("${files[@]##*/}")
     export DATABASE_URL=postgres:///postgres
-    ORMS=no EDITION=inbox.sql timeout 900 npm test --prefix sdk/node -- --test-reporter=spec
-    in_tier repeats || return 0
+    EDITION=inbox.sql timeout 900 npm test --prefix sdk/node -- --test-reporter=spec
+    with_repeats || return 0
     EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
-}
-
-test_orms() {
-    DATABASE_URL=postgres:///postgres EDITION=inbox.sql \
-        timeout 900 npm test --prefix sdk/node -- --test-reporter=spec libraries/orms.test.js
 }
 
 need npm
@@ -90,14 +82,10 @@ package)
     install -D --mode=644 --target-directory="$2" "$work/$tarball"
     ;;
 test)
-    # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
-    ! in_tier 1 || test_package
-    if in_tier 2; then
-        need_newer_node
-        test_orms
-        test_manual
-    fi
+    need_newer_node
+    test_package
+    test_manual
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
 esac

@@ -4,14 +4,11 @@
 #     scripts/sdk/python.sh build            installs it, with the libraries of the examples, into target/examples/python
 #     scripts/sdk/python.sh lint             runs the linter and the type checker on all Python code
 #     scripts/sdk/python.sh package FOLDER   writes its source distribution, and the wheel that is built from that
-#     scripts/sdk/python.sh test             installs it outside the checkout, and tests it; TIERS selects a part
+#     scripts/sdk/python.sh test             installs it outside the checkout, and tests it
 
 caller=$PWD
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
-# shellcheck source=scripts/lib/docs.sh
 . scripts/lib/docs.sh
 
 requirements=examples/python/requirements.txt
@@ -100,7 +97,7 @@ install_wheel() {
 
 test_package() {
     run_pytest sdk/python/tests --edition=inbox.sql
-    ! in_tier repeats || run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
+    ! with_repeats || run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
 }
 
 test_installation() {
@@ -129,7 +126,7 @@ test_manual() (
 
 test_programs() {
     for program in "${released_programs[@]}"; do
-        ! in_tier repeats || run_released_program "$program" extension
+        ! with_repeats || run_released_program "$program" extension
         run_released_program "$program" inbox.sql
     done
 }
@@ -138,7 +135,7 @@ test_other_libraries() {
     # The package uses private parts of both. Django has had a pool since 5.1.
     mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
     pip_install "$folder/venv" --no-compile "${oldest[@]}"
-    ! in_tier repeats || run_pytest sdk/python/tests/test_{django,sqlalchemy}*.py -k 'not pool and not psycopg2'
+    ! with_repeats || run_pytest sdk/python/tests/test_{django,sqlalchemy}*.py -k 'not pool and not psycopg2'
 
     # Django now takes psycopg2.
     "$folder/venv/bin/pip" uninstall --quiet --yes psycopg psycopg-binary psycopg-pool
@@ -150,20 +147,17 @@ build) build ;;
 lint) lint ;;
 package) package "$(cd "$caller" && realpath -m -- "${2:?expected a folder}")" ;;
 test)
-    # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
     install_wheel
-    ! in_tier 2 || test_installation
+    test_installation
     export PYTHONPYCACHEPREFIX=$folder/bytecode
     unset PYTHONDONTWRITEBYTECODE
-    ! in_tier 1 || test_package
-    if in_tier 2; then
-        test_manual
-        test_programs
-        test_other_libraries
-    fi
+    test_package
+    test_manual
+    test_programs
+    test_other_libraries
     ;;
 *) fail "expected build, lint, package or test, not '${1:-}'" ;;
 esac

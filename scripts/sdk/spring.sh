@@ -4,21 +4,18 @@
 #     scripts/sdk/spring.sh build            the starter, its example, and the tests' programs; prints their folder
 #     scripts/sdk/spring.sh lint             Error Prone; the build has the compiler's checks
 #     scripts/sdk/spring.sh package FOLDER   puts the jar there
-#     scripts/sdk/spring.sh test [JAR]       installs the jar outside the checkout, and tests it; TIERS selects a part
+#     scripts/sdk/spring.sh test [JAR]       installs the jar outside the checkout, and tests it
 
 caller=$PWD
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/java.sh
 . scripts/lib/java.sh
-# shellcheck source=scripts/lib/docs.sh
 . scripts/lib/docs.sh
 
 built=$target/sdk/spring
 jar=sequential-inbox-spring-boot-starter-$(project_version).jar
 versions=(0.6.0 0.7.0 0.8.0 0.9.0)
 programs=(tests/conformance/drivers/SpringDriver.java tests/broker/spring/Mixed.java)
-boot4_programs=(bench/spring/Bench.java tests/suite/install/CleanAndMigrate.java)
+boot4_programs=(bench/spring/Bench.java tests/suite/slow/install/CleanAndMigrate.java)
 
 compile() { javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -parameters -Werror "$@"; }
 
@@ -66,7 +63,7 @@ use_private_repository() {
 
 # These runs have the installed jar. The last two have no optional library.
 run_junit_on_the_jar() {
-    if in_tier repeats; then
+    if with_repeats; then
         maven_test --file sdk/spring/test -Dboot=4.2.0 -Dedition=extension -Dbare=false
         maven_test --file sdk/spring/test -Dboot=3.5.16
     fi
@@ -141,8 +138,7 @@ run_tests() {
     (cd "$root" && cp --recursive --parents sdk/spring/{pom.xml,src,test/pom.xml,LICENSE-*} client/inbox.sql "$folder")
     local url=postgres://$PGUSER@$host:$PGPORT/postgres
     # A maintainer's `mvn test`, on Spring Boot 3.5.
-    ! in_tier 1 || DATABASE_URL=$url maven_test --file sdk/spring
-    in_tier 2 || return 0
+    DATABASE_URL=$url maven_test --file sdk/spring
     use_private_repository
     follow_the_manual
     export DATABASE_URL=$url
@@ -150,8 +146,8 @@ run_tests() {
     reset_with_flyway
     compile_older_programs
     for version in "${versions[@]}"; do
-        if in_tier repeats || [ "$version" = "${versions[0]}" ]; then run_older_program "$version" extension id; fi
-        if in_tier repeats || [ "$version" = "${versions[-1]}" ]; then run_older_program "$version" inbox.sql event-id; fi
+        if with_repeats || [ "$version" = "${versions[0]}" ]; then run_older_program "$version" extension id; fi
+        if with_repeats || [ "$version" = "${versions[-1]}" ]; then run_older_program "$version" inbox.sql event-id; fi
     done
 }
 
@@ -171,7 +167,6 @@ package)
     install -D --mode=644 --target-directory="$2" "$built/boot4/jars/$jar"
     ;;
 test)
-    # shellcheck source=scripts/lib/on-server.sh
     . scripts/lib/on-server.sh
     build
     tested=${2:-$built/boot4/jars/$jar}

@@ -2,7 +2,6 @@
 # Installs what the tests of the console need, if it is missing: Chromium; axe-core, which checks whether everybody can
 # use a page; and nginx, with the tools that give it a certificate and send it requests.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 
 . scripts/lib/packages.sh

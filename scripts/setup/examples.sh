@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
 # Builds the examples and drivers of all languages for tests/conformance, and installs what they need.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
 need nats-server pgbouncer venv npm javac jdbc mvn

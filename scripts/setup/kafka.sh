@@ -2,9 +2,7 @@
 # Installs Java and Maven if they are missing, and downloads the Kafka broker. Prints its folder. Each program that needs
 # it runs this, also at the same time.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/java.sh
 . scripts/lib/java.sh
 
 download() { maven --file tests/broker/kafka/pom.xml "$copy_jars" -DoutputDirectory="$PWD/jars"; }

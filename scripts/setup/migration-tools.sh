@@ -1,9 +1,7 @@
 #!/usr/bin/env bash
-# Installs Django, Alembic, knex and PGlite for tests/suite/install.
+# Installs Django, Alembic, knex and PGlite for tests/suite/slow/install.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
-# shellcheck source=scripts/lib/examples.sh
 . scripts/lib/examples.sh
 
 scripts/sdk/python.sh build
@@ -11,6 +9,6 @@ need npm
 mkdir -p "$target/migration-tools"
 cd "$target/migration-tools" || exit
 ln -sfn "$venv" python
-cp "$root/tests/suite/install/package.json" .
+cp "$root/tests/suite/slow/install/package.json" .
 cmp -s package.json installed.json || npm install --loglevel=error --no-audit --no-fund
 cp package.json installed.json

@@ -3,7 +3,6 @@
 # one from conda-forge. Installs what building needs, and writes what it found to target/setup/.
 
 chosen_major=${PG:-}
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/copy.sh
 

@@ -405,7 +405,7 @@ fn the_tests_of_races_and_batches_use_it() {
     );
     for set_up in [
         &isolation,
-        include_str!("batches/setup.sql"),
+        include_str!("slow/batches/setup.sql"),
         include_str!("../fuzz/src/setup.sql"),
     ] {
         let (_database, mut session) = with_extension(set_up);

@@ -73,11 +73,21 @@ fn cargo_runs_every_test_in_this_folder() {
             "{name}"
         );
     }
-    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/suite")).unwrap() {
+    expect_modules(Path::new("suite"), "main.rs");
+}
+
+/// Checks that the file `list` names each module in this folder, and so on in its subfolders.
+fn expect_modules(folder: &Path, list: &str) {
+    let listed = fs::read_to_string(folder.join(list)).unwrap();
+    for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
-        let name = path.file_stem().unwrap().to_str().unwrap();
-        let is_listed = include_str!("main.rs").contains(&format!("mod {name};"));
-        assert!(is_listed || name == "main", "{name}");
+        if path.join("mod.rs").exists() {
+            expect_modules(&path, "mod.rs");
+        } else if path.ends_with(list) || path.extension().is_none_or(|it| it != "rs") {
+            continue;
+        }
+        let name = path.file_stem().unwrap().display();
+        assert!(listed.contains(&format!("mod {name};")), "{path:?}");
     }
 }
 

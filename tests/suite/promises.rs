@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use inbox_test_support::{
     Database, from_each_release,
     inbox::Session,
-    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, Releases},
+    releases::{INBOX_SQL, RELEASED_INBOX_SQL, Releases, tested_extensions},
 };
 
 /// All settings of released versions, with their types. `notify` was a bool: it still accepts the same values, and can be
@@ -14,10 +14,11 @@ const SETTINGS: &str = "claim_retention integer, dead_letter_retention integer, 
     housekeeping_batch_size integer, housekeeping_databases string, housekeeping_interval integer, notify string,
     rotation_lock_timeout integer, track bool, version string";
 
-/// All targets of released Makefiles that users call.
-const TARGETS: &str = "help setup install uninstall installcheck all demo console check test test-all fuzz chaos bench
-    examples inbox.sql docs clean check-monitoring check-pg-cron check-citus check-upgrade-major valgrind package
-    check-package dist check-dist check-publish sbom deny soak fmt clippy doc";
+/// All targets of the Makefile. None may leave this list.
+const TARGETS: &str = "help setup private-install install uninstall installcheck all demo console quick check test
+    test-more test-all test-python test-node test-spring test-console test-services test-tools fuzz chaos bench examples
+    conformance inbox.sql docs clean check-monitoring check-pg-cron check-citus check-upgrade-major valgrind release
+    check-fresh check-release package check-package dist check-dist check-publish sbom deny soak fmt clippy doc";
 
 /// The columns of 0.1.0 and 0.2.0 that later versions do not have.
 const EXCEPTIONS: &[&str] = &[
@@ -73,7 +74,7 @@ fn g13_nothing_of_a_released_version_is_gone(releases: Releases) {
     let (_new, mut session) = install("CREATE EXTENSION sequential_inbox");
     let new = promises(&mut session);
     let mut missing = Vec::new();
-    for version in releases.of(RELEASED) {
+    for version in releases.of(tested_extensions()) {
         let create = format!("CREATE EXTENSION sequential_inbox VERSION '{version}'");
         let (_old, mut session) = install(&create);
         let old = promises(&mut session);
@@ -86,7 +87,7 @@ fn g13_nothing_of_a_released_version_is_gone(releases: Releases) {
 fn g13_nothing_of_a_released_inbox_sql_is_gone(releases: Releases) {
     let (_new, mut session) = install(INBOX_SQL);
     let new = promises(&mut session);
-    for released in releases.of(RELEASED_INBOX_SQL) {
+    for released in releases.of(&RELEASED_INBOX_SQL) {
         let (_old, mut session) = install(released);
         let broken = broken(&promises(&mut session), &new);
         assert!(broken.is_empty(), "{broken:#?}");
@@ -131,13 +132,13 @@ fn g13_all_settings_exist() {
 #[test]
 fn g13_all_make_targets_exist() {
     let makefile = include_str!("../../Makefile");
-    let is_target = |name: &&str| {
-        let mut rules = makefile.lines().filter_map(|line| line.split_once(':'));
-        rules.any(|(targets, _)| targets.split_whitespace().any(|target| target == *name))
-    };
-    let missing: Vec<_> = TARGETS
-        .split_whitespace()
-        .filter(|name| !is_target(name))
-        .collect();
-    assert!(missing.is_empty(), "{missing:?}");
+    let rules = makefile
+        .lines()
+        .filter(|line| line.starts_with(char::is_lowercase))
+        .filter_map(|line| line.split_once(':'))
+        .filter(|(before, after)| !before.contains('=') && !after.starts_with('='));
+    let targets = BTreeSet::from_iter(rules.flat_map(|(names, _)| names.split_whitespace()));
+    let promised = BTreeSet::from_iter(TARGETS.split_whitespace());
+    let differences = Vec::from_iter(targets.symmetric_difference(&promised));
+    assert!(differences.is_empty(), "{differences:?}");
 }

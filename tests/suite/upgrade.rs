@@ -8,7 +8,7 @@ use inbox_test_support::{
     filled::{CONSUMER_ROLE, contents, fill, goes_on},
     from_each_release,
     inbox::{Session, server_error},
-    releases::{INBOX_SQL, RELEASED, RELEASED_INBOX_SQL, Releases, grant},
+    releases::{INBOX_SQL, RELEASED_INBOX_SQL, Releases, grant, tested_extensions},
     retention::{claim, try_claim},
 };
 
@@ -72,7 +72,7 @@ fn g13_an_upgraded_extension_equals_a_new_one(releases: Releases) {
     let version = env!("CARGO_PKG_VERSION");
     let new = catalog(&mut Session::new(&with_version(version)));
     assert!(new.contains(&format!("version {version} {version} {version}")));
-    for released in releases.of(RELEASED) {
+    for released in releases.of(tested_extensions()) {
         let database = with_version(released);
         database.execute("ALTER EXTENSION sequential_inbox UPDATE");
         let upgraded = catalog(&mut Session::new(&database));
@@ -82,7 +82,7 @@ fn g13_an_upgraded_extension_equals_a_new_one(releases: Releases) {
 }
 
 fn g13_g14_an_upgrade_keeps_every_message(releases: Releases) {
-    for released in releases.of(RELEASED) {
+    for released in releases.of(tested_extensions()) {
         let database = with_version(released);
         match released {
             "0.1.0" | "0.2.0" => database.execute(include_str!("upgrade/filled.sql")),
@@ -116,7 +116,7 @@ fn g13_g14_an_upgrade_keeps_every_message(releases: Releases) {
 
 /// Postgres refuses to drop what a view reads.
 fn g13_views_of_users_survive_an_upgrade(releases: Releases) {
-    for released in releases.of(RELEASED) {
+    for released in releases.of(tested_extensions()) {
         let database = with_version(released);
         let mut views = vec![("settings", "inbox_settings")];
         if released != "0.1.0" {
@@ -206,7 +206,7 @@ fn g13_a_newer_inbox_sql_keeps_every_message() {
 }
 
 fn g13_a_released_inbox_sql_keeps_every_message(releases: Releases) {
-    for released in releases.of(RELEASED_INBOX_SQL) {
+    for released in releases.of(&RELEASED_INBOX_SQL) {
         let mut session = Session::new(&Database::bare());
         session.run(released);
         fill(&mut session);

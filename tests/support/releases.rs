@@ -17,14 +17,27 @@ pub const RELEASED_INBOX_SQL: [&str; 8] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.10.0.sql")),
 ];
 
-/// Returns the oldest and the last of these releases in `make test` and `make test-more`, and otherwise all. Those between
-/// run the same upgrade script, so they are repeats, like those of `in_tier` in `scripts/lib/common.sh`.
+/// `make test` and `make test-more` leave out the repeats: see `with_repeats` in `scripts/lib/common.sh`.
+fn with_repeats() -> bool {
+    std::env::var_os("REPEATS").is_none_or(|it| it != "no")
+}
+
+/// Returns the versions of the extension to test. Our promises begin with 0.2.0, so 0.1.0 counts as a repeat.
+pub fn tested_extensions() -> &'static [&'static str] {
+    if with_repeats() {
+        &RELEASED
+    } else {
+        &RELEASED[1..]
+    }
+}
+
+/// Returns the oldest and the last of these releases. Those between run the same upgrade script, and count as repeats.
 pub fn sampled<T>(releases: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut releases = releases.into_iter();
-    if std::env::var("TIERS").is_ok_and(|tiers| !tiers.contains("repeats")) {
-        releases.next().into_iter().chain(releases.last()).collect()
-    } else {
+    if with_repeats() {
         releases.collect()
+    } else {
+        releases.next().into_iter().chain(releases.last()).collect()
     }
 }
 
@@ -38,9 +51,9 @@ pub enum Releases {
 }
 
 impl Releases {
-    /// Returns these releases of [`RELEASED`] or [`RELEASED_INBOX_SQL`].
-    pub fn of<const N: usize>(self, all: [&'static str; N]) -> Vec<&'static str> {
-        let all = sampled(all);
+    /// Returns these releases of [`tested_extensions`] or [`RELEASED_INBOX_SQL`].
+    pub fn of(self, all: &[&'static str]) -> Vec<&'static str> {
+        let all = sampled(all.iter().copied());
         let (older, last) = all.split_at(all.len() - 1);
         match self {
             Self::Last => last.to_vec(),
@@ -49,7 +62,8 @@ impl Releases {
     }
 }
 
-/// Makes two tests of each function that takes [`Releases`]: `NAME::from_the_last_release` and `NAME::from_older_releases`.
+/// Makes two tests of each function that takes [`Releases`]: `NAME::from_the_last_release` and
+/// `NAME::slow::from_older_releases`.
 #[macro_export]
 macro_rules! from_each_release {
     ($($test:ident),+ $(,)?) => {$(
@@ -59,9 +73,11 @@ macro_rules! from_each_release {
                 super::$test($crate::releases::Releases::Last);
             }
 
-            #[test]
-            fn from_older_releases() {
-                super::$test($crate::releases::Releases::Older);
+            mod slow {
+                #[test]
+                fn from_older_releases() {
+                    super::super::$test($crate::releases::Releases::Older);
+                }
             }
         }
     )+};

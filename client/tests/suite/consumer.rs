@@ -141,27 +141,6 @@ async fn each_pool_takes_a_plain_handler_with_state_and_savepoints() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn both_drivers_work_through_pgbouncer() {
-    let database = Database::with_stream();
-    let dsn = block_in_place(|| through(database.database().dsn()));
-    let pool = bb8::Pool::builder()
-        .build_unchecked(PostgresConnectionManager::new(dsn.parse().unwrap(), NoTls));
-    use_each_call(
-        &database,
-        inbox(pool).consumer("stream", with_a_savepoint, "+"),
-    )
-    .await;
-
-    let database = Database::with_stream();
-    let pool = PgPool::connect_lazy_with(sqlx_options_for_pgbouncer(&database));
-    let handler = async |db: &mut PgConnection, message: &Message<'_>, prefix: char| {
-        let insert = sqlx::query(INSERT).bind(format!("{prefix}{}", message.id));
-        insert.execute(db).await.map(drop)
-    };
-    use_each_call(&database, inbox(pool).consumer("stream", handler, '+')).await;
-}
-
 #[derive(Debug, thiserror::Error)]
 enum ShopError {
     #[error(transparent)]
@@ -419,4 +398,29 @@ async fn install_creates_the_default_schema_with_short_statements() {
         database.value::<i32>("SELECT max(length) FROM statement") < 200,
         "sqlx logs a slow statement"
     );
+}
+
+mod tools {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn both_drivers_work_through_pgbouncer() {
+        let database = Database::with_stream();
+        let dsn = block_in_place(|| through(database.database().dsn()));
+        let pool = bb8::Pool::builder()
+            .build_unchecked(PostgresConnectionManager::new(dsn.parse().unwrap(), NoTls));
+        use_each_call(
+            &database,
+            inbox(pool).consumer("stream", with_a_savepoint, "+"),
+        )
+        .await;
+
+        let database = Database::with_stream();
+        let pool = PgPool::connect_lazy_with(sqlx_options_for_pgbouncer(&database));
+        let handler = async |db: &mut PgConnection, message: &Message<'_>, prefix: char| {
+            let insert = sqlx::query(INSERT).bind(format!("{prefix}{}", message.id));
+            insert.execute(db).await.map(drop)
+        };
+        use_each_call(&database, inbox(pool).consumer("stream", handler, '+')).await;
+    }
 }

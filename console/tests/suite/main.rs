@@ -603,10 +603,8 @@ fn the_rights_are_those_of_the_role() {
 fn the_connection_can_be_encrypted() {
     let cluster = start_cluster_with(INBOX);
     let database = Database::on(&cluster);
-    if database.value::<String>("SHOW ssl_library").is_empty() {
-        println!("skipped: this server cannot encrypt");
-        return;
-    }
+    let library = database.value::<String>("SHOW ssl_library");
+    assert!(!library.is_empty(), "this test needs a server with TLS");
     // The server's user must own the key, so the server makes it.
     database.execute(
         "COPY (SELECT) TO PROGRAM 'openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 \
@@ -630,11 +628,6 @@ fn the_connection_can_be_encrypted() {
 
 #[test]
 fn the_extension_counts_what_is_processed() {
-    let extension = "SELECT count(*) FROM pg_available_extensions WHERE name = 'sequential_inbox'";
-    if cluster().sql("postgres", extension).unwrap() == "0" {
-        println!("skipped: the extension is not installed");
-        return;
-    }
     let cluster = Cluster::builder()
         .fsync(false)
         .preload("sequential_inbox")

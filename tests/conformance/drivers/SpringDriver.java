@@ -62,7 +62,7 @@ import sequentialinbox.InboxAutoConfiguration;
 
 /**
  * Drives the Spring starter, with the line protocol that ../README.md describes. It has JDBC's transaction manager, or
- * JPA's if the environment variable JPA is set. ../suite/spring_transactions.rs has a command and faults of its own.
+ * JPA's if the environment variable JPA is set. ../suite/tools/spring_transactions.rs has a command and faults of its own.
  */
 final class SpringDriver {
     private static final Inbox.Policy WORKER = new Inbox.Policy(5, Duration.ofHours(1), Duration.ofSeconds(5));

@@ -19,7 +19,7 @@ from python_driver import run_now
 
 class NatsDriver(PsycopgDriver):
     def handler(self, name: str) -> Callable[..., Any]:
-        """The headers only carry the other fields here. ../suite/services.rs checks that the example keeps them."""
+        """The headers only carry the other fields here. ../suite/tools/services.rs checks that the example keeps them."""
         handle = super().handler(name)
         return lambda db, it: handle(db, replace(it, headers=None))
 

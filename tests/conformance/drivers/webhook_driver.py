@@ -1,4 +1,4 @@
-"""Drives the put() that webhook.py calls, on connections in autocommit mode. ../suite/services.rs sends HTTP requests."""
+"""Drives the put() that webhook.py calls, on connections in autocommit mode. ../suite/tools/services.rs sends HTTP requests."""
 
 from commands import serve
 from psycopg_driver import PsycopgDriver

@@ -18,7 +18,6 @@ mod nats;
 mod needs_cpu;
 mod outages;
 mod polls;
-mod pooler;
 mod process;
 mod recovery;
 mod refusals;
@@ -27,69 +26,53 @@ mod report;
 mod rules;
 mod run;
 mod server;
-mod services;
-mod spring_transactions;
 mod standby;
+mod tools;
 mod upgrades;
 mod values;
 mod work;
 
-use driver::{Driver, Example};
-use inbox_test_support::Database;
-use message::Message;
-use rules::{calls, processes, workers};
-use server::{Edition, INBOX_SQL, cluster};
+use driver::Example;
+use server::Edition;
 
-/// Makes a test of each check for each edition, such as `django::calls::with_inbox_sql`.
+fn with_the_extension(check: fn(Example, Edition), example: Example) {
+    check(example, Edition::Extension);
+}
+
+fn with_inbox_sql(check: fn(Example, Edition), example: Example) {
+    check(example, Edition::InboxSql);
+}
+
+/// Makes a test of each check for each edition, such as `django::calls::with_inbox_sql` and
+/// `django::calls::repeats::with_the_extension`. Most drivers have `inbox.sql` first, because it has more cases.
 macro_rules! conformance {
-    ($($name:ident: $example:ident => $($check:ident),+;)*) => {$(
+    ($($name:ident: $example:ident, $edition:ident then $other:ident => $($check:ident),+;)*) => {$(
         mod $name {$(
             mod $check {
-                use crate::{Edition, Example};
-
                 #[test]
-                fn with_the_extension() {
-                    crate::$check(Example::$example, Edition::Extension);
+                fn $edition() {
+                    crate::$edition(crate::rules::$check, crate::Example::$example);
                 }
 
-                #[test]
-                fn with_inbox_sql() {
-                    crate::$check(Example::$example, Edition::InboxSql);
+                mod repeats {
+                    #[test]
+                    fn $other() {
+                        crate::$other(crate::rules::$check, crate::Example::$example);
+                    }
                 }
             }
         )+}
     )*};
 }
+use conformance;
 
 conformance! {
-    psycopg: Psycopg => calls, workers, processes;
-    asyncio: Asyncio => calls, workers, processes;
-    django: Django => calls, workers, processes;
-    sqlalchemy: Sqlalchemy => calls, workers, processes;
-    sqlalchemy_sync: SqlalchemySync => calls, workers, processes;
-    typescript: Typescript => calls, workers, processes;
-    spring: Spring => calls, workers, processes;
-    rust_sqlx: RustSqlx => calls, workers, processes;
-    rust_tokio_postgres: RustTokioPostgres => calls, workers, processes;
-    rust_or_yours: RustOrYours => calls, workers, processes;
-    jetstream: Nats => calls;
-    webhook: Webhook => calls;
-    java: Java => calls;
-    plpgsql: Sql => calls;
+    rust_sqlx: RustSqlx, with_the_extension then with_inbox_sql => calls, workers, processes;
+    rust_tokio_postgres: RustTokioPostgres, with_inbox_sql then with_the_extension => calls, workers, processes;
 }
 
-/// Some drivers split a string at semicolons, or look for placeholders in it.
-#[test]
-fn jdbc_installs_and_upgrades_inbox_sql_as_one_string() {
-    let file = Message {
-        payload: Some(INBOX_SQL.into()),
-        ..Message::default()
-    };
-    let database = Database::bare_on(cluster());
-    database.execute("CREATE SCHEMA AUTHORIZATION service");
-    let mut driver = Driver::start(Example::Java, Example::Java.command(&database));
-    for _ in 0..2 {
-        assert_eq!(driver.ask("migrate", &file).as_deref(), Some("ok"));
+mod slow {
+    conformance! {
+        rust_or_yours: RustOrYours, with_inbox_sql then with_the_extension => calls, workers, processes;
     }
-    assert!(database.value::<bool>("SELECT service.inbox_claim('billing', 'evt-1')"));
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{PoisonError, RwLock};
 
-use crate::{driver::Example, recovery, rules};
+use crate::driver::Example;
 
 /// Tests of recovery measure their capacity, so they can share the machine. The quick cases need all of it.
 static MACHINE: RwLock<()> = RwLock::new(());
@@ -17,36 +17,56 @@ fn shared(test: fn(Example), example: Example) {
     test(example);
 }
 
-/// Makes tests such as `needs_cpu::spring::put_with_the_extension`.
+/// Makes tests such as `needs_cpu::rust_sqlx::quick_cases`. The tests of recovery in `repeats(…)` get a module of that name.
 macro_rules! tests {
-    ($($name:ident: $example:ident => $($test:ident),+;)*) => {$(
+    ($($name:ident: $example:ident => [$($test:ident),*] $(repeats($repeat:ident))?;)*) => {$(
         mod $name {
-            use super::{Example, alone, recovery, rules, shared};
-
             #[test]
             fn quick_cases() {
-                alone(rules::quick_cases, Example::$example);
+                crate::needs_cpu::alone(crate::rules::quick_cases, crate::Example::$example);
             }
-            $(
-                #[test]
-                fn $test() {
-                    shared(recovery::$test, Example::$example);
-                }
-            )+
+            $(recovery_test!($test, $example);)*
+            $(mod repeats {
+                recovery_test!($repeat, $example);
+            })?
         }
     )*};
 }
 
-// Python's consumers share their rules, so fewer tests of recovery cover what differs: how they get a connection.
+macro_rules! recovery_test {
+    ($test:ident, $example:ident) => {
+        #[test]
+        fn $test() {
+            crate::needs_cpu::shared(crate::recovery::$test, crate::Example::$example);
+        }
+    };
+}
+
 tests! {
-    psycopg: Psycopg => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    asyncio: Asyncio => process_with_inbox_sql;
-    django: Django => process_with_inbox_sql;
-    sqlalchemy: Sqlalchemy => put_with_the_extension;
-    sqlalchemy_sync: SqlalchemySync => process_with_inbox_sql;
-    typescript: Typescript => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    spring: Spring => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
-    rust_sqlx: RustSqlx => process_with_inbox_sql;
-    rust_tokio_postgres: RustTokioPostgres => batches_with_inbox_sql;
-    rust_or_yours: RustOrYours => process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql;
+    rust_sqlx: RustSqlx => [process_with_inbox_sql];
+    rust_tokio_postgres: RustTokioPostgres => [batches_with_inbox_sql];
+    rust_or_yours: RustOrYours => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+}
+
+mod tools {
+    /// Python's consumers share their rules, so fewer tests of recovery cover what differs: how they get a connection.
+    mod python {
+        tests! {
+            psycopg: Psycopg => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+            asyncio: Asyncio => [process_with_inbox_sql];
+            django: Django => [] repeats(process_with_inbox_sql);
+            sqlalchemy: Sqlalchemy => [] repeats(put_with_the_extension);
+            sqlalchemy_sync: SqlalchemySync => [] repeats(process_with_inbox_sql);
+        }
+    }
+
+    mod node {
+        tests! {
+            typescript: Typescript => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+        }
+    }
+
+    tests! {
+        spring: Spring => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+    }
 }

@@ -101,21 +101,6 @@ async fn scenario<C: Connection<P>, P>(connection: &mut C, inbox: &Inbox) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tokio_postgres_through_pgbouncer() {
-    let inbox = Inbox::new();
-    let dsn = block_in_place(|| through(inbox.database().dsn()));
-    let mut client = connect(&dsn).await;
-    scenario(&mut client, &inbox).await;
-    // A statement that is prepared by name belongs to one of PgBouncer's connections.
-    let prepared = client
-        .simple_query("SELECT name FROM pg_prepared_statements")
-        .await
-        .unwrap();
-    let has_row = |it: &SimpleQueryMessage| matches!(it, SimpleQueryMessage::Row(_));
-    assert!(!prepared.iter().any(has_row), "{prepared:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn sqlx_connection_and_pool() {
     let inbox = Inbox::new();
     let options = sqlx_options(&inbox);
@@ -127,17 +112,6 @@ async fn sqlx_connection_and_pool() {
     let inbox = Inbox::new();
     let pool = PgPool::connect_lazy_with(sqlx_options(&inbox));
     scenario(&mut pool.acquire().await.unwrap(), &inbox).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sqlx_through_pgbouncer() {
-    let inbox = Inbox::new();
-    let options = sqlx_options_for_pgbouncer(&inbox);
-    scenario(
-        &mut PgConnection::connect_with(&options).await.unwrap(),
-        &inbox,
-    )
-    .await;
 }
 
 /// COMMIT reports no error for an aborted transaction. It only rolls back.
@@ -221,4 +195,34 @@ async fn handlers_borrow_local_state_in_spawned_tasks() {
         .unwrap();
     assert_eq!(spawned.unwrap(), "Processed entry 2 1");
     assert_eq!(inbox.ledger(), ["entry 1", "entry 2"]);
+}
+
+mod tools {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn tokio_postgres_through_pgbouncer() {
+        let inbox = Inbox::new();
+        let dsn = block_in_place(|| through(inbox.database().dsn()));
+        let mut client = connect(&dsn).await;
+        scenario(&mut client, &inbox).await;
+        // A statement that is prepared by name belongs to one of PgBouncer's connections.
+        let prepared = client
+            .simple_query("SELECT name FROM pg_prepared_statements")
+            .await
+            .unwrap();
+        let has_row = |it: &SimpleQueryMessage| matches!(it, SimpleQueryMessage::Row(_));
+        assert!(!prepared.iter().any(has_row), "{prepared:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sqlx_through_pgbouncer() {
+        let inbox = Inbox::new();
+        let options = sqlx_options_for_pgbouncer(&inbox);
+        scenario(
+            &mut PgConnection::connect_with(&options).await.unwrap(),
+            &inbox,
+        )
+        .await;
+    }
 }

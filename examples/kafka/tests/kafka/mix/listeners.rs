@@ -24,11 +24,6 @@ fn with_spring_boot_4_and_the_extension() {
     check(Boot::Four, EXTENSION);
 }
 
-#[test]
-fn with_spring_boot_3_and_inbox_sql() {
-    check(Boot::Three, INBOX_SQL);
-}
-
 fn check(boot: Boot, edition: &str) {
     let _servers = share_servers();
     let strings = Example::Mixed(boot, &[DEFAULT_FACTORY, EARLIEST]);
@@ -59,4 +54,13 @@ fn restart(world: &mut World, example: Example) {
     world.example = example;
     world.start_instance();
     world.wait_for_group();
+}
+
+mod repeats {
+    use super::*;
+
+    #[test]
+    fn with_spring_boot_3_and_inbox_sql() {
+        check(Boot::Three, INBOX_SQL);
+    }
 }

@@ -1,0 +1,262 @@
+//! The runnable examples, unchanged and without a driver.
+
+use std::{
+    fs,
+    io::{self, Write},
+    net::TcpStream,
+    os::unix::fs::symlink,
+    path::Path,
+    process::Command,
+};
+
+use hmac::{Hmac, KeyInit, Mac};
+use inbox_test_support::{Database, wait_for};
+use sha2::Sha256;
+use tempfile::TempDir;
+
+use crate::{
+    driver::{built, python, service},
+    message::{Message, hex, steps},
+    nats::Nats,
+    process::{PATIENCE, Process},
+    server::{EDITIONS, server_log},
+};
+
+const SECRET: &str = "secret";
+
+fn wait_until(database: &Database, condition: &str) {
+    let mut observer = database.observer();
+    let query = format!("SELECT WHERE {condition}");
+    wait_for(condition, || observer.query_opt(&query, &[]).unwrap());
+}
+
+fn expect_ledger(database: &Database, ids: &[&str]) {
+    wait_until(
+        database,
+        &format!("(SELECT count(*) FROM ledger) >= {}", ids.len()),
+    );
+    let ledger = "SELECT array_agg(message_id ORDER BY entry) FROM ledger";
+    assert_eq!(database.value::<Vec<String>>(ledger), ids);
+}
+
+/// Makes the inbox unusable until the service's call of this function has failed. A revoked privilege would not do,
+/// because that stops the workers for good.
+fn outage(database: &Database, function: &str, meanwhile: impl FnOnce()) {
+    let calls =
+        "FROM pg_proc WHERE proname IN ('inbox_poll', 'inbox_take', 'inbox_put', 'inbox_postpone')";
+    let [working, failing] = [
+        "pg_get_functiondef(oid)",
+        "format($$CREATE OR REPLACE FUNCTION inbox.%1$s(%2$s) RETURNS %3$s LANGUAGE plpgsql
+                      AS 'BEGIN RAISE io_error USING MESSAGE = ''%1$s is out of order''; END'$$,
+                proname, pg_get_function_arguments(oid), pg_get_function_result(oid))",
+    ]
+    .map(|it| database.value::<String>(&format!("SELECT string_agg({it}, ';') {calls}")));
+    database.execute(&failing);
+    meanwhile();
+    let refusal = format!("{function} is out of order");
+    wait_for(&refusal, || {
+        server_log(database)
+            .into_iter()
+            .find(|line| line.ends_with(&refusal))
+    });
+    database.execute(&working);
+}
+
+#[test]
+fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
+    for edition in EDITIONS {
+        let (database, nats) = (edition.database(), Nats::start());
+        let mut service =
+            Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
+        wait_for("the stream", || nats.has_stream("events").then_some(()));
+        outage(&database, "inbox_poll", || ());
+        outage(&database, "inbox_take", || {
+            for step in [0, 1, 0, 2] {
+                nats.publish("events.billing", &steps("billing", "a")[step]);
+            }
+        });
+        expect_ledger(&database, &["a/1", "a/2", "a/3"]);
+        database.execute("SELECT inbox.inbox_put('billing', 'stored', 'a', NULL)");
+        expect_ledger(&database, &["a/1", "a/2", "a/3", "stored"]);
+        let without_id = Message {
+            id: None,
+            ..steps("billing", "b")[0].clone()
+        };
+        nats.publish("events.billing", &without_id);
+        wait_until(
+            &database,
+            "EXISTS (SELECT FROM inbox.sequenced_message WHERE headers ->> 'Event-Key' = 'b')",
+        );
+        service.signal("TERM");
+        assert!(service.succeeds());
+    }
+}
+
+struct Webhook {
+    address: String,
+    _server: Process,
+    _workers: [Process; 2],
+}
+
+impl Webhook {
+    fn start(database: &Database) -> Self {
+        let settings = [("PORT", "0"), ("WEBHOOK_SECRET", SECRET)];
+        let service = Process::start(python(database, "webhook").arg("serve").envs(settings));
+        let address = service.read_line().unwrap().replace("listening on ", "");
+        Self {
+            address,
+            _server: service,
+            _workers: [(); 2].map(|()| Process::start(python(database, "webhook").arg("work"))),
+        }
+    }
+
+    /// Returns the status.
+    fn request(&self, headers: &str, body: &[u8]) -> u16 {
+        let mut socket = TcpStream::connect(&self.address).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let head = format!("POST / HTTP/1.0\r\n{headers}\r\n\r\n");
+        socket.write_all(&[head.as_bytes(), body].concat()).unwrap();
+        let response = io::read_to_string(socket).unwrap();
+        response.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    fn post(&self, secret: &str, body: &[u8]) -> u16 {
+        let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
+        let signature = hex(&mac.chain_update(body).finalize().into_bytes());
+        self.request(
+            &format!("Content-Length: {}\r\nSignature: {signature}", body.len()),
+            body,
+        )
+    }
+
+    fn send(&self, id: &str) -> u16 {
+        self.post(
+            SECRET,
+            format!(r#"{{"id": "{id}", "key": "a"}}"#).as_bytes(),
+        )
+    }
+}
+
+#[test]
+fn the_webhook_answers_while_a_handler_of_the_same_key_runs() {
+    for edition in EDITIONS {
+        let database = edition.database();
+        let webhook = Webhook::start(&database);
+        outage(&database, "inbox_poll", || ());
+        let mut blocker = database.observer();
+        blocker.batch_execute("BEGIN; LOCK ledger").unwrap();
+        assert_eq!(webhook.send("1"), 202);
+        wait_until(
+            &database,
+            "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'relation')",
+        );
+        assert_eq!(["2", "1", "3", "2"].map(|id| webhook.send(id)), [202; 4]);
+        drop(blocker);
+        expect_ledger(&database, &["1", "2", "3"]);
+    }
+}
+
+#[test]
+fn the_webhook_accepts_exactly_what_it_has_stored() {
+    for edition in EDITIONS {
+        let database = edition.database();
+        let webhook = Webhook::start(&database);
+        assert_eq!(
+            webhook.post("wrong", br#"{"id": "unsigned", "key": "a"}"#),
+            403
+        );
+        assert_eq!(webhook.request("Content-Length: 2000000", b""), 413);
+        outage(&database, "inbox_put", || {
+            assert_eq!(webhook.send("refused"), 500)
+        });
+        let invalid: [&[u8]; 5] = [
+            b"",
+            b"\xff\0",
+            b"[]",
+            br#"{"id": null}"#,
+            br#"{"id": "\ud800"}"#,
+        ];
+        assert_eq!(invalid.map(|body| webhook.post(SECRET, body)), [202; 5]);
+        assert_eq!(webhook.send("1"), 202);
+        expect_ledger(&database, &["1"]);
+        let kept = "SELECT array_agg(m.payload ORDER BY id)
+                    FROM inbox.inbox_dead_letters JOIN inbox.sequenced_message m USING (id)";
+        assert_eq!(database.value::<Vec<Vec<u8>>>(kept), invalid);
+    }
+}
+
+/// Returns a folder with only the program.
+fn folder_with(program: &str) -> TempDir {
+    let (folder, file) = (
+        TempDir::new().unwrap(),
+        Path::new("../../examples").join(program),
+    );
+    let text = fs::read_to_string(&file).unwrap();
+    let lines = text.lines().filter(|line| !line.is_empty()).count();
+    assert!(lines <= 15, "{program} has {lines} lines of code");
+    fs::copy(&file, folder.path().join(file.file_name().unwrap())).unwrap();
+    folder
+}
+
+/// Its handler fails once, so `work` must retry the first message and then release the second.
+fn runs_until_sigterm(folder: &TempDir, interpreter: &str, program: &str) {
+    for edition in EDITIONS {
+        let database = edition.database();
+        database.execute("ALTER TABLE ledger ADD CHECK (entry > 1)");
+        let mut command = service(&database, interpreter, &[program]);
+        let url = format!("postgres:///{}", database.name());
+        let mut worker = Process::start(command.env("DATABASE_URL", url).current_dir(folder));
+        worker.log_with("evt-1");
+        database.execute(
+            "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'",
+        );
+        expect_ledger(&database, &["evt-1", "evt-2"]);
+        worker.signal("TERM");
+        assert!(worker.succeeds());
+    }
+}
+
+#[test]
+fn the_plpgsql_example_runs_as_its_comment_says() {
+    let example = include_str!("../../../../examples/sql/consumer.sql");
+    for edition in EDITIONS {
+        let database = edition.database();
+        database.execute(example);
+        for call in example.lines().filter_map(|it| it.strip_prefix("--     ")) {
+            database.execute(call);
+        }
+        expect_ledger(&database, &["evt-1"]);
+    }
+}
+
+mod python {
+    use super::*;
+
+    #[test]
+    fn a_psycopg_worker_needs_15_lines() {
+        let folder = folder_with("python/worker.py");
+        runs_until_sigterm(&folder, &built("python/bin/python"), "worker.py");
+    }
+}
+
+mod node {
+    use super::*;
+
+    #[test]
+    fn a_typescript_worker_needs_15_lines() {
+        let folder = folder_with("typescript/worker.ts");
+        for name in ["node_modules", "package.json", "tsconfig.json"] {
+            symlink(
+                built(&format!("typescript/{name}")),
+                folder.path().join(name),
+            )
+            .unwrap();
+        }
+        let compiler = Command::new(built("typescript/node_modules/.bin/tsc"))
+            .current_dir(&folder)
+            .output()
+            .unwrap();
+        assert!(compiler.status.success(), "{compiler:?}");
+        runs_until_sigterm(&folder, "node", "worker.js");
+    }
+}

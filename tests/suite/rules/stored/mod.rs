@@ -1,0 +1,7 @@
+//! No stored message is lost, and they keep their order. Each test runs in both editions.
+
+mod collations;
+mod ended;
+mod loss;
+mod order;
+mod retried;

@@ -1,0 +1,103 @@
+//! An upgrade of both ends of a logical replication, in the order of docs/administration.md (G13).
+
+use inbox_test_support::{Database, filled::contents, inbox, releases::INBOX_SQL, wait_for};
+use throwaway_cluster::Cluster;
+
+use super::support::{Release, recipe, released_extensions, released_files};
+use crate::session::Session;
+
+/// The claims of skipped messages expire before their records, and the upgrade inserts them again.
+const SKIPPED: &str = "
+    SELECT inbox_record_failure('billing', 'skipped', payload_text => 'x', max_attempts => 1);
+    SELECT inbox_skip(id) FROM inbox_dead_letters WHERE idempotence_id = 'skipped'";
+
+/// Adds the remaining states, and a message whose id the upgrade binds to its type.
+const OTHERS: &str = r#"
+    SELECT inbox_record_failure('account', 'skipped', 'b', 'x', "position" => 1, max_attempts => 1);
+    SELECT inbox_skip(id) FROM inbox_dead_letters WHERE idempotence_id = 'skipped';
+    SELECT inbox_put('order', 'no context', NULL, 'x', 'placed')"#;
+
+fn fill(database: &Database) {
+    let session = &mut Session::new(database);
+    session.run(SKIPPED);
+    for _ in 0..2 {
+        session.let_time_pass("8 days");
+        session.housekeep();
+    }
+    session.run(include_str!("stored-before.sql"));
+    session.run(OTHERS);
+    session.put("'line', 'handled', 'busy', 'x'");
+    let other = &mut session.another();
+    other.start_handler("'line', 'handled', 'busy', 'x'");
+    session.put("'line', 'incoming', 'busy', 'x'");
+    other.finish_handler();
+    session.expect(
+        "SELECT DISTINCT state FROM sequenced_message ORDER BY 1",
+        "FAILED INCOMING READY SKIPPED WAITING",
+    );
+}
+
+/// Waits until the subscriber has the rows of the publisher. Sequences and status are not replicated, and it
+/// keeps its own first row of the ring.
+fn catch_up(publisher: &Database, subscriber: &Database) {
+    let rows = |database| {
+        let mut rows = contents(&mut inbox::Session::new(database));
+        rows.retain(|name, _| !name.ends_with("_seq") && !name.ends_with("_status"));
+        rows.retain(|name, _| !name.starts_with('_') && name != "inbox_claim_ring");
+        rows
+    };
+    let expected = rows(publisher);
+    let is_enabled = format!(
+        "SELECT subenabled FROM pg_subscription WHERE subname = '{}'",
+        subscriber.name()
+    );
+    wait_for("the subscriber to have the publisher's rows", || {
+        assert!(subscriber.value::<bool>(&is_enabled), "it has stopped");
+        (rows(subscriber) == expected).then_some(())
+    });
+}
+
+fn upgrade_both(cluster: &Cluster, release: &Release) {
+    let [publisher, subscriber] = [(); 2].map(|()| Database::after_on(cluster, &release.install));
+    let manual = include_str!("../../../../docs/administration.md");
+    publisher.execute(recipe(manual, "CREATE PUBLICATION"));
+    fill(&publisher);
+
+    // On one server, CREATE SUBSCRIPTION would wait for itself while it creates the slot.
+    let (name, dsn) = (subscriber.name(), publisher.dsn().replace('\'', "''"));
+    publisher.execute(&format!(
+        "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
+    ));
+    subscriber.execute(&format!(
+        "CREATE SUBSCRIPTION {name} CONNECTION '{dsn}' PUBLICATION inbox WITH (create_slot = false, disable_on_error)"
+    ));
+    catch_up(&publisher, &subscriber);
+    // Empty tables are equal before they are copied. A copy locks its table while it creates a slot, which on one server
+    // would wait for the upgrade's transaction.
+    let is_copied = "SELECT bool_and(srsubstate = 'r') FROM pg_subscription_rel";
+    wait_for("the first copy of all tables", || {
+        subscriber.value::<bool>(is_copied).then_some(())
+    });
+
+    subscriber.execute(release.upgrade);
+    publisher.execute(release.upgrade);
+    publisher.execute("SELECT inbox_claim('billing', 'later')");
+    catch_up(&publisher, &subscriber);
+    subscriber.execute(&format!("DROP SUBSCRIPTION {name}"));
+}
+
+#[test]
+fn g13_a_subscription_survives_an_upgrade_with_rows_in_every_state() {
+    let cluster = Cluster::builder()
+        .fsync(false)
+        .setting("wal_level", "logical")
+        .setting("wal_retrieve_retry_interval", "100ms")
+        .start()
+        .unwrap();
+    let roles = "CREATE ROLE inbox_consumer; CREATE ROLE operator";
+    cluster.sql("postgres", roles).unwrap();
+    let releases = released_extensions().chain(released_files(INBOX_SQL));
+    for release in releases.filter(|it| it.version == "0.6.0") {
+        upgrade_both(&cluster, &release);
+    }
+}

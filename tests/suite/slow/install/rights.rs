@@ -1,0 +1,330 @@
+//! Upgrades, moves and dumps keep the rights of each role (G13), and default privileges open nothing in silence (G14).
+
+use std::collections::BTreeSet;
+
+use inbox_test_support::{
+    Database, cluster,
+    filled::{fill, goes_on},
+    inbox::Session,
+    releases::{INBOX_SQL, RELEASED_INBOX_SQL, grant, sampled},
+};
+
+use super::support::{
+    EXTENSION, MOVE, Project, Release, UPDATE, assert_same, installed, lines, recipe,
+    released_extensions, released_files, restored, select_schema, warnings,
+};
+use crate::editions::in_both_editions;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// What Supabase has in the schema `public`.
+const DEFAULT_PRIVILEGES: &str = "
+    ALTER DEFAULT PRIVILEGES IN SCHEMA inbox GRANT ALL ON TABLES TO anon, authenticated, service_role;
+    ALTER DEFAULT PRIVILEGES IN SCHEMA inbox GRANT ALL ON FUNCTIONS TO anon, authenticated, service_role;
+    ALTER DEFAULT PRIVILEGES IN SCHEMA inbox GRANT ALL ON SEQUENCES TO anon, authenticated, service_role;";
+
+/// Returns a line for each privilege that meets a condition. One on a column is left out if the role has it on the table.
+fn rights(database: &Database, condition: &str) -> BTreeSet<String> {
+    lines(database, &format!(
+        "SELECT concat_ws(' ', role, privilege_type, name, is_grantable) FROM (
+             SELECT oid::regprocedure::text, coalesce(proacl, acldefault('f', proowner)), pronamespace, NULL::oid FROM pg_proc
+             UNION ALL SELECT relname, relacl, relnamespace, NULL FROM pg_class
+             UNION ALL SELECT relname || '.' || attname, attacl, relnamespace, attrelid
+             FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE NOT attisdropped
+         ) AS o (name, acl, schema, parent), aclexplode(acl), concat(grantee::regrole) AS role
+         WHERE schema = 'inbox'::regnamespace AND role <> 'postgres'
+           AND has_table_privilege(grantee, parent, privilege_type) IS NOT TRUE AND ({condition})"
+    ))
+}
+
+/// Grants each access, and makes the exceptions that administrators make.
+fn grant_all(database: &Database, version: &str) {
+    for role in ["inbox_consumer", "extra", "limited", "delegating"] {
+        database.execute(&grant(version, role, "consumer"));
+    }
+    for role in ["monitor", "operator"] {
+        database.execute(&grant(version, role, role));
+    }
+    database.execute(
+        "GRANT EXECUTE ON FUNCTION inbox_skip, inbox_retry, inbox_housekeeping TO extra;
+         GRANT SELECT ON inbox_dead_letters TO extra;
+         GRANT SELECT ON inbox_dead_letters, inbox_sequences TO single;
+         REVOKE EXECUTE ON FUNCTION inbox_claim_batch(text, text[]), inbox_next FROM limited;
+         REVOKE DELETE ON inbox_claim_1 FROM limited;
+         GRANT EXECUTE ON FUNCTION inbox_next TO single;
+         GRANT SELECT (message_type) ON sequenced_message TO single;
+         GRANT EXECUTE ON FUNCTION inbox_skip_gap TO PUBLIC;
+         GRANT SELECT ON inbox_sequences TO PUBLIC;
+         GRANT EXECUTE ON FUNCTION inbox_skip TO delegating WITH GRANT OPTION;
+         SET ROLE delegating; GRANT EXECUTE ON FUNCTION inbox_skip TO delegate",
+    );
+}
+
+/// Checks that the roles have what the same grants give them in a new inbox. They may keep more internal functions.
+#[track_caller]
+fn assert_rights(database: &Database, new: &Database, version: &str) {
+    let condition =
+        "name !~ '^_inbox_.*[(]' AND (name <> 'buffered_message' OR privilege_type = 'SELECT')";
+    assert_same(
+        &rights(database, condition),
+        &rights(new, condition),
+        version,
+    );
+    assert_eq!(
+        &rights(new, "true") - &rights(database, "true"),
+        [].into(),
+        "{version}"
+    );
+}
+
+fn new_with_roles(edition: &str) -> Database {
+    let database = installed(edition);
+    grant_all(&database, VERSION);
+    database
+}
+
+fn upgraded_with_roles(release: &Release) -> Database {
+    let database = installed(&release.install);
+    grant_all(&database, release.version);
+    database.execute(release.upgrade);
+    database
+}
+
+#[test]
+fn g13_the_extension_keeps_all_rights_in_an_upgrade_and_the_next_dump() {
+    let new = new_with_roles(EXTENSION);
+    for release in sampled(released_extensions())
+        .into_iter()
+        .chain(sampled(released_files(MOVE)))
+    {
+        let database = upgraded_with_roles(&release);
+        assert_rights(&database, &new, release.version);
+        assert_same(
+            &rights(&restored(&database, VERSION), "true"),
+            &rights(&database, "true"),
+            release.version,
+        );
+    }
+}
+
+#[test]
+fn g13_inbox_sql_keeps_all_rights() {
+    let new = new_with_roles(INBOX_SQL);
+    for release in sampled(released_files(INBOX_SQL)) {
+        let database = upgraded_with_roles(&release);
+        assert_rights(&database, &new, release.version);
+        let before = rights(&database, "true");
+        database.execute(INBOX_SQL);
+        assert_same(&rights(&database, "true"), &before, "the same file again");
+        database.execute("SET ROLE extra; SELECT inbox_fail('billing', 'm', payload => 'p')");
+        database.execute(
+            "SET ROLE extra; SELECT inbox_retry(id), inbox_skip(id) FROM sequenced_message",
+        );
+    }
+}
+
+#[test]
+fn g13_a_dump_of_each_release_restores_with_its_roles() {
+    let new = new_with_roles(EXTENSION);
+    for Release {
+        version, install, ..
+    } in sampled(released_extensions())
+    {
+        let database = installed(&install);
+        match version {
+            "0.1.0" | "0.2.0" => database.execute(include_str!("../../upgrade/filled.sql")),
+            _ => fill(&mut Session::new(&database)),
+        }
+        grant_all(&database, version);
+        let copy = restored(&database, version);
+        assert_rights(&copy, &new, version);
+        goes_on(&mut Session::new(&copy));
+    }
+}
+
+#[test]
+fn g13_rights_are_dumped_in_another_encoding() {
+    cluster()
+        .sql(
+            "postgres",
+            "CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE 'C'",
+        )
+        .unwrap();
+    let database = Database::named(cluster(), "latin");
+    select_schema(&database);
+    database.execute(&format!(
+        "CREATE ROLE gérant; CREATE SCHEMA inbox; {EXTENSION} VERSION '0.4.0'; SELECT inbox_grant('gérant', 'consumer'); {UPDATE}"
+    ));
+    let dump = cluster()
+        .run("pg_dump", ["--encoding=UTF8", "latin"])
+        .unwrap();
+    let grants = dump
+        .lines()
+        .filter(|line| line.starts_with("GRANT ALL ON FUNCTION") && line.contains("gérant"));
+    assert_eq!(
+        grants.count(),
+        rights(&database, "role ~ 'gérant' AND privilege_type = 'EXECUTE'").len()
+    );
+    database.execute("SET ROLE gérant; SELECT inbox_claim('billing', 'm')");
+}
+
+#[test]
+fn g13_an_upgrade_by_a_superuser_leaves_the_inbox_to_its_owner() {
+    let database = installed(&format!(
+        "ALTER SCHEMA inbox OWNER TO app; SET ROLE app; {}",
+        RELEASED_INBOX_SQL[0]
+    ));
+    database.execute(INBOX_SQL);
+    database.execute(&format!(
+        "SET ROLE app; SELECT inbox_claim('billing', 'm'); {INBOX_SQL} SELECT inbox_reset()"
+    ));
+}
+
+#[test]
+fn g14_a_new_inbox_gives_web_roles_nothing() {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
+        let database = installed(DEFAULT_PRIVILEGES);
+        database.execute("ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC");
+        assert_eq!(
+            warnings(&database, edition),
+            ["default privileges give these roles access to the inbox: service_role"]
+        );
+        if edition == INBOX_SQL {
+            database.execute(&INBOX_SQL.replace(VERSION, "99.0.0"));
+        }
+        let open = "role IN ('anon', 'authenticated') OR grantee = 0 AND name !~ '^_inbox_.*[(]'";
+        assert_eq!(
+            Vec::from_iter(rights(&database, open)),
+            ["- EXECUTE inbox_done() f"]
+        );
+        database.execute("GRANT USAGE ON SCHEMA inbox TO service_role; SET ROLE service_role; SELECT inbox_claim('billing', 'm')");
+    });
+}
+
+#[test]
+fn g14_an_upgrade_names_all_roles_with_default_privileges() {
+    // Later versions give the web roles nothing in the first place.
+    let releases = released_extensions().chain(released_files(INBOX_SQL));
+    for release in releases.filter(|release| release.version == "0.4.0") {
+        let database = installed(DEFAULT_PRIVILEGES);
+        database.execute(&release.install);
+        database.execute("CREATE TABLE theirs (); GRANT USAGE ON SCHEMA inbox TO anon");
+        assert_eq!(
+            warnings(&database, release.upgrade),
+            [
+                "default privileges give these roles access to the inbox: anon, authenticated, service_role"
+            ]
+        );
+        database.execute("SET ROLE anon; SELECT inbox_claim('billing', 'm')");
+        warnings(
+            &database,
+            recipe(
+                include_str!("../../../../docs/administration.md"),
+                "SELECT format('REVOKE",
+            ),
+        );
+        assert_eq!(
+            rights(
+                &database,
+                "role IN ('anon', 'authenticated') AND name <> 'theirs'"
+            ),
+            [].into()
+        );
+        database.execute("SET ROLE anon; TABLE theirs");
+    }
+}
+
+#[test]
+fn g13_a_role_with_every_grant_option_can_still_grant_access() {
+    let database = installed(RELEASED_INBOX_SQL[1]);
+    for objects in ["SCHEMA", "ALL TABLES IN SCHEMA", "ALL FUNCTIONS IN SCHEMA"] {
+        database.execute(&format!(
+            "GRANT ALL ON {objects} inbox TO delegating WITH GRANT OPTION"
+        ));
+    }
+    let delegate = "SET ROLE delegating; SELECT inbox_grant('delegate', 'consumer'); RESET ROLE;";
+    let script = format!(
+        "{delegate} {INBOX_SQL} {}",
+        delegate.replace("consumer", "operator")
+    );
+    assert_eq!(warnings(&database, &script), [""; 0]);
+    database.execute("SET ROLE delegate; SELECT inbox_claim('billing', 'm'), inbox_housekeeping()");
+}
+
+/// The functions in a view run with the privileges of its reader.
+#[test]
+fn g13_a_role_with_single_views_still_reads_them() {
+    for release in sampled(released_files(INBOX_SQL)) {
+        let database = installed(&release.install);
+        fill(&mut Session::new(&database));
+        database.execute("GRANT USAGE ON SCHEMA inbox TO single");
+        let mut views = lines(
+            &database,
+            "SELECT viewname::text FROM pg_views WHERE schemaname = 'inbox'",
+        );
+        views.retain(|view| {
+            let read = format!("GRANT SELECT ON {view} TO single; SET ROLE single; TABLE {view}");
+            database.observer().batch_execute(&read).is_ok()
+        });
+        assert!(views.contains("inbox_dead_letters"), "{views:?}");
+        database.execute(release.upgrade);
+        for view in views {
+            database.execute(&format!("SET ROLE single; TABLE {view}"));
+        }
+    }
+}
+
+/// That script creates the new tables before `inbox.sql` runs. This part of it needs no Citus.
+#[test]
+fn g13_the_upgrade_script_for_citus_keeps_all_rights() {
+    for release in sampled(released_files(INBOX_SQL).skip(1)) {
+        let database = installed(&release.install);
+        grant_all(&database, release.version);
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../sql/upgrade/citus.sql");
+        assert_eq!(
+            Project::new(&database).run(&format!("psql -v schema=inbox -f '{script}'")),
+            ""
+        );
+        assert_rights(&database, &new_with_roles(INBOX_SQL), release.version);
+    }
+}
+
+#[test]
+fn g13_roles_with_grants_on_all_objects_can_use_the_new_ones() {
+    for release in sampled(released_extensions().skip_while(|it| it.version != "0.4.0"))
+        .into_iter()
+        .chain(sampled(released_files(INBOX_SQL)))
+    {
+        let database = installed(&release.install);
+        database.execute(
+            "GRANT USAGE ON SCHEMA inbox TO app, single;
+             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA inbox TO app;
+             GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA inbox TO app;
+             GRANT SELECT ON ALL TABLES IN SCHEMA inbox TO single",
+        );
+        database.execute(release.upgrade);
+        database.execute(
+            r#"SET ROLE app;
+            SELECT inbox_declare_sequence('orders', messages => '[{"type": "a"}]');
+            SELECT inbox_declare_sequence('orders', messages => '[{"type": "b"}]');
+            SELECT inbox_pause('orders'), inbox_resume('orders');
+            SELECT inbox_postpone('billing', 'm', payload => 'x', delay => '0');
+            SELECT inbox_take('billing', id), inbox_done() FROM inbox_poll('billing');
+            SELECT inbox_drop_sequence('orders');
+            TABLE inbox_messages; TABLE inbox_settings"#,
+        );
+        let unreadable = "SELECT relname::text FROM pg_class WHERE relnamespace = 'inbox'::regnamespace
+            AND (relkind = 'r' OR relkind = 'v' AND relname !~ '^_') AND NOT has_table_privilege('single', oid, 'SELECT')";
+        assert_eq!(lines(&database, unreadable), [].into());
+        let public = "grantee = 0 AND name !~ '^_inbox_(check_dump|read_|default_settings|.*_retention|is_stream)'";
+        database.execute(release.upgrade);
+        assert_eq!(
+            Vec::from_iter(rights(&database, public)),
+            ["- EXECUTE inbox_done() f"]
+        );
+        let too_much = "role = 'single' AND privilege_type <> 'SELECT' AND name !~ '^_inbox_.*[(]'
+            OR privilege_type = 'TRUNCATE'";
+        assert_eq!(rights(&database, too_much), [].into());
+    }
+}

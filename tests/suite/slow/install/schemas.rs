@@ -1,0 +1,117 @@
+//! Which schema gets the inbox.
+
+use inbox_test_support::releases::INBOX_SQL;
+
+use super::support::{Project, assert_same, empty, installed, lines, recipe, warnings};
+use crate::editions::in_both_editions;
+
+#[test]
+fn the_documented_command_leaves_public_empty() {
+    let database = empty();
+    database.execute(&format!(
+        "GRANT CREATE ON DATABASE {} TO app",
+        database.name()
+    ));
+    let project = Project::new(&database);
+    project.write("client/inbox.sql", INBOX_SQL);
+    let command = recipe(include_str!("../../../../docs/administration.md"), "psql");
+    for is_first in [true, false] {
+        assert_eq!(project.run(&format!("PGUSER=app {command}")), "");
+        assert_eq!(
+            database.value::<bool>("SELECT inbox.inbox_claim('billing', 'm')"),
+            is_first
+        );
+    }
+    let in_public = "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend WHERE refobjid = 'public'::regnamespace";
+    assert_eq!(lines(&database, in_public), [].into());
+}
+
+#[test]
+fn a_second_inbox_gets_a_warning_once() {
+    let database = installed(INBOX_SQL);
+    let in_public = format!("SET search_path = public; {INBOX_SQL}");
+    assert_eq!(
+        warnings(&database, &in_public),
+        ["creating a new, empty inbox in schema public, although there is one in schema inbox"]
+    );
+    assert_eq!(warnings(&database, &in_public), [""; 0]);
+    assert!(database.value::<bool>(
+        "SELECT public.inbox_claim('billing', 'm') AND inbox.inbox_claim('billing', 'm')"
+    ));
+}
+
+#[test]
+fn removing_a_second_inbox_leaves_the_first_and_the_tables_of_users() {
+    let database = installed(INBOX_SQL);
+    database.execute(
+        "SELECT inbox.inbox_put('billing', 'm', payload_text => '{}'); CREATE TABLE public.ledger (id text)",
+    );
+    let objects = "SELECT pg_describe_object(classid, objid, 0) FROM pg_depend
+                   WHERE refobjid IN ('public'::regnamespace, 'inbox'::regnamespace)";
+    let before = lines(&database, objects);
+
+    let remove = recipe(
+        include_str!("../../../../docs/administration.md"),
+        "DO $remove$",
+    );
+    database.execute(&format!("SET search_path = public; {INBOX_SQL}"));
+    database.execute(&format!("SET search_path = public, inbox; {remove}"));
+
+    assert_same(&lines(&database, objects), &before, "objects");
+    assert!(
+        !database.value::<bool>("SELECT inbox.inbox_put('billing', 'm', payload_text => '{}')")
+    );
+}
+
+#[test]
+fn the_file_leaves_the_settings_of_its_transaction_alone() {
+    let mut session = installed("").observer();
+    session
+        .batch_execute("BEGIN; SET search_path = public; DO 'BEGIN END'")
+        .unwrap();
+    let settings = "SELECT array_agg(name || '=' || setting ORDER BY name) FROM pg_settings";
+    let before: Vec<String> = session.query_one(settings, &[]).unwrap().get(0);
+    session
+        .batch_execute(&format!(
+            "SET LOCAL inbox_install.schema = 'My Inbox'; {INBOX_SQL}"
+        ))
+        .unwrap();
+    assert_eq!(
+        session
+            .query_one(settings, &[])
+            .unwrap()
+            .get::<_, Vec<String>>(0),
+        before
+    );
+    session
+        .batch_execute("SELECT \"My Inbox\".inbox_claim('billing', 'm')")
+        .unwrap();
+}
+
+#[test]
+fn g13_access_is_granted_after_the_schema_is_renamed() {
+    in_both_editions(|edition| {
+        let edition = edition.installation();
+        let database = installed(edition);
+        database.execute(recipe(
+            include_str!("../../../../docs/administration.md"),
+            "ALTER SCHEMA",
+        ));
+        database.execute(
+            "SELECT messages.inbox_grant('operator', 'operator'); SET ROLE operator;
+             SELECT messages.inbox_claim('billing', 'm'), messages.inbox_housekeeping()",
+        );
+        let stale = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'messages'::regnamespace AND pg_get_functiondef(oid) ~ '''inbox[.'']'";
+        assert_eq!(lines(&database, stale), [].into());
+        Project::new(&database).run("pg_dump --file=dump.sql");
+    });
+}
+
+#[test]
+fn the_documented_command_fails_if_the_installation_does() {
+    let database = installed("CREATE VIEW inbox_consumers AS SELECT");
+    let project = Project::new(&database);
+    project.write("client/inbox.sql", INBOX_SQL);
+    let command = recipe(include_str!("../../../../docs/administration.md"), "psql");
+    project.run(&format!("if {command} then exit 1; fi"));
+}

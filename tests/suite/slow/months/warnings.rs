@@ -1,0 +1,48 @@
+//! Statements that succeed, but probably do not do what their author wants.
+
+use super::warnings;
+use crate::editions::in_both_editions;
+use crate::session::{LINE, ORDER};
+
+#[test]
+fn a_pause_of_an_unknown_consumer_warns() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[LINE, ORDER]);
+        session.process("'claims', 'm', NULL, 'x'");
+        session.dead_letter("'fails', 'm', NULL, 'x'");
+        session.process("'order', 'm1', 'c', 'x', 'placed'");
+        session.dead_letter("'order', 'm2', 'c', 'x', 'paid'");
+        for known in ["line", "order", "claims", "fails"] {
+            let pause = format!("SELECT inbox_pause('{known}')");
+            assert_eq!(warnings(session, &pause), [""; 0]);
+        }
+        // A pause does not make a name known, and a message type is not a consumer.
+        for unknown in ["paymnts", "paymnts", "placed", "paid"] {
+            assert_eq!(
+                warnings(session, &format!("SELECT inbox_pause('{unknown}')")),
+                [format!("consumer \"{unknown}\" is not known")]
+            );
+        }
+        session.decline("'paymnts', 'm', NULL, 'x'");
+    });
+}
+
+#[test]
+fn an_insert_that_replaces_a_chosen_setting_warns() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[]);
+        let insert = |value: &str| {
+            let row = format!("'claim_retention', '{value}', ''");
+            let insert = format!("INSERT INTO inbox_setting VALUES ({row}) ON CONFLICT DO NOTHING");
+            warnings(session, &insert)
+        };
+        // A restore replaces the default.
+        assert_eq!(insert("90 days"), [""; 0]);
+        assert_eq!(insert("90 days"), [""; 0]);
+        assert_eq!(
+            insert("7 days"),
+            ["INSERT has changed the setting claim_retention from \"90 days\" to \"7 days\""]
+        );
+        session.expect("SELECT claim_retention FROM inbox_settings", "7 days");
+    });
+}
