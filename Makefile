@@ -81,6 +81,7 @@ chaos: private-install ## kill consumers, sessions, servers and brokers (DURATIO
 	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
 
 bench: private-install ## compare the speed with hand-written SQL (ARGS="--only single")
+	@$(with_postgres) cargo build --quiet --release --package sequential-inbox-bench
 	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}
 
 examples: private-install ## run every example through the conformance suite
