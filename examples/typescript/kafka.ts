@@ -1,4 +1,4 @@
-// A Kafka consumer that reserves stock for orders, in batches, with the tables of the Spring example.
+// A Kafka consumer that reserves stock for 16 orders at once, in batches, with the tables of the Spring example.
 //
 //     DATABASE=postgres://localhost/shop BROKERS=localhost:9092 TOPIC=orders node kafka.js [OPTION=VALUE…]
 //
@@ -13,7 +13,7 @@ import { Consumer, Permanent, stopOnSignal, type Delivery, type Message } from "
 
 type KafkaRecord = Kafka.Message<Buffer | undefined, Buffer | undefined, Buffer, Buffer | undefined>;
 
-const BATCH_SIZE = 50;
+const MAX_RECORDS = 500;
 /** A stop waits for processBatch(), so a call gets only the records that fit this time at the last pace. */
 const CALL_MS = 2000;
 
@@ -86,7 +86,7 @@ async function consume(kafka: Kafka.Consumer): Promise<void> {
       while (records.length < limit && stream.readableLength > 0) records.push(stream.read());
       const start = performance.now();
       await deliver(records);
-      limit = Math.min((records.length * CALL_MS) / (performance.now() - start), BATCH_SIZE);
+      limit = Math.min((records.length * CALL_MS) / (performance.now() - start), MAX_RECORDS);
       for (const record of records) delivered.set(record.partition, record);
     }
   } finally {
@@ -111,8 +111,9 @@ async function consumeUntilStop(): Promise<void> {
 }
 
 const { DATABASE, BROKERS = "localhost:9092", TOPIC = "orders" } = process.env;
-const pool = new pg.Pool({ connectionString: DATABASE, max: 6 }); // four workers, their poll, and the reader
-const orders = new Consumer(pool, "orders", reserve, { batchSize: BATCH_SIZE });
+// 16 contexts at once, 4 workers, and their poll
+const pool = new pg.Pool({ connectionString: DATABASE, max: 21, connectionTimeoutMillis: 5000 });
+const orders = new Consumer(pool, "orders", reserve, { concurrency: 16, batchSize: 50, timeoutMs: 20_000 });
 const stop = stopOnSignal();
 await Promise.all([orders.work(4, stop), consumeUntilStop()]);
 await pool.end();

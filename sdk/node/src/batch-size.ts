@@ -1,7 +1,8 @@
 /** A smaller batch costs more than single messages. */
 export const MIN_BATCH = 4;
 
-const FAST_MS = 50;
+const FAST_SINGLE_MS = 50;
+const FAST_BATCH_MS = 150;
 const SLOW_MS = 200;
 const FIRST_STEP = 0.01;
 const MIN_STEP = 0.0001;
@@ -12,6 +13,7 @@ export class BatchSize {
   #size = 1;
   /** How often the size has fallen below MIN_BATCH since a batch has succeeded. */
   #falls = 0;
+  #epoch = 0;
 
   constructor(start: number, max: number) {
     this.#max = max;
@@ -23,24 +25,30 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
+  /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch change nothing. */
+  get epoch(): number {
+    return this.#epoch;
+  }
+
   get keepsFailing(): boolean {
     return this.#falls >= 3;
   }
 
-  afterBatch(ms: number, count: number): void {
+  afterBatch(epoch: number, ms: number, count: number): void {
     this.#falls = 0;
+    if (epoch !== this.#epoch) return;
     if (ms > SLOW_MS) this.#set(this.#fitting(ms, count));
-    else if (ms <= FAST_MS && count >= this.current) this.#set(this.#size + 1);
+    else if (ms <= FAST_BATCH_MS && count >= this.current) this.#set(this.#size + 1);
   }
 
   /** `count` is the number of messages that the batch has reached. */
-  afterFailedBatch(ms: number, count: number): void {
-    this.#set(this.#fitting(ms, count) * 0.7);
+  afterFailedBatch(epoch: number, ms: number, count: number): void {
+    if (epoch === this.#epoch) this.#set(this.#fitting(ms, count) * 0.7);
   }
 
   afterSingle(ms: number): void {
     const step = Math.max(FIRST_STEP / 2 ** Math.max(this.#falls - 1, 0), MIN_STEP);
-    if (this.#size < MIN_BATCH && ms <= FAST_MS) this.#set(this.#size + step);
+    if (this.#size < MIN_BATCH && ms <= FAST_SINGLE_MS) this.#set(this.#size + step);
   }
 
   #fitting(ms: number, count: number): number {
@@ -51,6 +59,7 @@ export class BatchSize {
   #set(size: number): void {
     const next = Math.min(Math.max(Math.round(size * 1e6) / 1e6, 1), this.#max);
     if (next < MIN_BATCH && this.#size >= MIN_BATCH) this.#falls++;
+    if (next < this.#size) this.#epoch++;
     this.#size = next;
   }
 }

@@ -1,6 +1,7 @@
 import type { Pool } from "pg";
 import { Backpressure } from "./backpressure.js";
 import { BatchSize, MIN_BATCH } from "./batch-size.js";
+import { processAll } from "./concurrency.js";
 import { mayBeInvalid, wrongType } from "./errors.js";
 import { Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
@@ -52,17 +53,13 @@ export class Consumer {
   }
 
   /**
-   * Returns what process() would return for each message in turn, but up to `batchSize` of them share a transaction.
-   * Acknowledge all if this resolves. If it rejects, repeat all.
+   * Returns what process() would return for each message in turn, but up to `batchSize` of them share a transaction,
+   * and up to `concurrency` contexts run at once. Acknowledge all if this resolves. If it rejects, repeat all.
    */
   async processBatch(deliveries: readonly Delivery[]): Promise<Outcome[]> {
     if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
     const jobs = Array.from(deliveries, (it) => this.#jobOf(it));
-    const outcomes: Outcome[] = [];
-    while (outcomes.length < jobs.length) {
-      const next = jobs.slice(outcomes.length, outcomes.length + this.#settings.batchSize);
-      outcomes.push(...(await this.#processor.processNext(next)));
-    }
+    const outcomes = await processAll(jobs, this.#processor, this.#database.pool, this.#settings);
     await this.#considerWorkers(outcomes);
     return outcomes;
   }
@@ -114,6 +111,7 @@ export class Consumer {
     const releaseName = reserveName({ pool: this.#database.pool, settings: this.#settings, handle: originalOf(this.#handle), stop });
     const processor = this.#newProcessor(FIRST_SIZE_OF_WORK);
     const workers = new Workers(processor, this.#settings, concurrency, stop, {
+      pool: this.#database.pool,
       poll: async (max, maxPerContext) => {
         const messages = await (this.poll === ownPoll ? this.#poll(max, maxPerContext) : this.poll(max));
         return messages.map((it) => this.#jobOf(it));

@@ -14,6 +14,8 @@ export interface Policy {
   timeoutMs?: number | undefined;
   /** How many messages may share a transaction in processBatch() and work(). The default is 1. Not for handlers that change a cache. */
   batchSize?: number | undefined;
+  /** How many contexts processBatch() handles at once, each on its own connection. The default is 1. It does not apply to work(). */
+  concurrency?: number | undefined;
   /** The longest wait between polls. A longer one lets a serverless database sleep. The default is 1 second. */
   pollIntervalMs?: number | undefined;
   /** This long after the stop, work() cancels its handlers and gives their messages back. The default is no limit. */
@@ -39,6 +41,7 @@ export interface Settings extends Policy {
   schema: string;
   logger: Logger;
   batchSize: number;
+  concurrency: number;
   pollIntervalMs: number;
 }
 
@@ -48,7 +51,7 @@ export const MAX_MESSAGES = 10_000;
 /** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
 export function checkedSettings(name: string, given: Options): Settings {
   const { schema = "inbox", maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
-  const { batchSize = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
+  const { batchSize = 1, concurrency = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
   checkName("the consumer's name", name);
   checkName("schema", schema);
   checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
@@ -56,13 +59,14 @@ export function checkedSettings(name: string, given: Options): Settings {
   checkRange("leaseMs", leaseMs, 1, MAX_INTERVAL_MS);
   if (timeoutMs !== undefined) checkRange("timeoutMs", timeoutMs, 1, MAX_TIMER_MS);
   checkCount("batchSize", batchSize, MAX_MESSAGES);
+  checkCount("concurrency", concurrency, MAX_MESSAGES);
   checkRange("pollIntervalMs", pollIntervalMs, 1, MAX_TIMER_MS);
   if (shutdownTimeoutMs !== undefined) checkRange("shutdownTimeoutMs", shutdownTimeoutMs, 0, MAX_TIMER_MS);
   if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation)) {
     throw new RangeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}"`);
   }
   if (typeof logger?.warn !== "function") throw wrongType("logger", "an object with a method warn", logger);
-  return { name, schema, logger, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, pollIntervalMs, shutdownTimeoutMs, isolation };
+  return { name, schema, logger, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, concurrency, pollIntervalMs, shutdownTimeoutMs, isolation };
 }
 
 export function checkCount(name: string, value: number, max: number): void {

@@ -130,6 +130,7 @@ export class Processor {
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
     const start = performance.now();
+    const { epoch } = this.size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
@@ -147,7 +148,7 @@ export class Processor {
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
-      this.size.afterBatch(performance.now() - start, jobs.length);
+      this.size.afterBatch(epoch, performance.now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (spans.get(job) ?? this.#newSpan(job)).end(outcome);
@@ -156,7 +157,7 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.size.afterFailedBatch(performance.now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      this.size.afterFailedBatch(epoch, performance.now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";

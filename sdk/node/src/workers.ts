@@ -1,5 +1,6 @@
 // One call of Consumer.work().
 
+import type { Pool } from "pg";
 import { DEADLINE_MS } from "./deadlines.js";
 import { sqlstateOf } from "./errors.js";
 import * as gate from "./gate.js";
@@ -24,6 +25,7 @@ const MIN_PER_CONTEXT = 4;
 
 /** What the workers need from their consumer, whose subclass may override poll() and process(). */
 export interface Source {
+  readonly pool: Pool;
   poll(maxMessages: number, maxPerContext: number): Promise<Job[]>;
   processNext(jobs: Job[]): Promise<Outcome[]>;
   /** That of Backpressure. */
@@ -31,6 +33,7 @@ export interface Source {
 }
 
 export class Workers {
+  static readonly #active = new Set<Workers>();
   readonly #processor: Processor;
   readonly #settings: Settings;
   readonly #concurrency: number;
@@ -52,6 +55,15 @@ export class Workers {
     this.#stop = stop;
     this.#source = source;
     this.#leases = new Leases(processor.inbox, settings);
+  }
+
+  /** How many workers of all consumers may ask this pool for a connection at any time. */
+  static idleOn(pool: Pool): number {
+    return [...this.#active].filter((it) => it.#source.pool === pool).reduce((sum, it) => sum + it.#idle, 0);
+  }
+
+  get #idle(): number {
+    return this.#concurrency - this.#running.size;
   }
 
   get isBusy(): boolean {
@@ -78,6 +90,7 @@ export class Workers {
     const { shutdownTimeoutMs } = this.#settings;
     let timer: NodeJS.Timeout | undefined;
     let unlisten = (): void => {};
+    Workers.#active.add(this);
     await new Promise<void>((resolve, reject) => {
       const cancel = (): void => {
         this.#processor.cancel(Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" }));
@@ -90,6 +103,7 @@ export class Workers {
       });
       this.#loop().finally(() => this.#finish()).then(resolve, reject);
     }).finally(() => {
+      Workers.#active.delete(this);
       unlisten();
       clearTimeout(timer);
     });
@@ -98,7 +112,7 @@ export class Workers {
   async #loop(): Promise<void> {
     while (!this.#stop.aborted) {
       if (gate.isClosed()) gate.whenOpen(this.wake);
-      if (gate.isClosed() || this.#running.size === this.#concurrency) {
+      if (gate.isClosed() || this.#idle === 0) {
         await this.#woken.wait(Infinity);
         continue;
       }
@@ -117,7 +131,7 @@ export class Workers {
 
   /** Starts what is due. Returns a suspect instead, after closing the gate for it. */
   async #poll(): Promise<Job | undefined> {
-    const [idle, size] = [this.#concurrency - this.#running.size, this.#processor.size.current];
+    const [idle, size] = [this.#idle, this.#processor.size.current];
     await this.#leases.giveBackOwed();
     const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // A poll would have returned a second context if one were due, so the next one would be empty.

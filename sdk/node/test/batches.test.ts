@@ -39,6 +39,30 @@ test("a slow batch shrinks the size, and fast single messages bring it back", as
   assert.deepEqual(await sizes(), [4, 5, ...Array(10).fill(1), 4]);
 });
 
+for (const [ms, expected] of [[150, [4, 5]], [151, [4, 4, 1]]] as const) {
+  test(`a full batch that takes ${ms} ms ${ms > 150 ? "keeps" : "raises"} the size`, async () => {
+    pool.once("acquire", () => (now += ms));
+    await billing(book, { batchSize: 50 }).processBatch(messages(1, 9));
+    assert.deepEqual(await sizes(), expected);
+  });
+}
+
+test("concurrent tasks fill their batches with whole contexts, in the caller's order", async () => {
+  await billing(book, { batchSize: 4, concurrency: 2 }).processBatch([..."abcdabcd"].map((context, id) => ({ id, context })));
+  const batches = await column("SELECT string_agg(message_id, '' ORDER BY entry) FROM ledger GROUP BY xmin::text ORDER BY 1");
+  assert.deepEqual(batches, ["0145", "2367"]);
+});
+
+test("batches that fail together shrink the size once", async () => {
+  const failing = new Set(["23", "31"]);
+  const consumer = billing((db, it) => (failing.delete(it.id ?? "") ? assert.fail() : book(db, it)), { batchSize: 8, concurrency: 2 });
+  await consumer.processBatch(messages(1, 22, "a"));
+  await consumer.processBatch([...messages(23, 26, "a"), ...messages(31, 34, "b")]);
+  await pool.query("TRUNCATE ledger");
+  await consumer.processBatch(messages(41, 46, "a"));
+  assert.deepEqual(await sizes(), [5, 1]); // 8 × 0.7 = 5.6
+});
+
 for (const [ms, expected] of [[17, [4, 5, 6]], [18, [4, 5, ...Array(6).fill(1)]]] as const) {
   test(`a handler that takes ${ms} ms ${ms < 18 ? "stays in" : "ends"} its batch`, async () => {
     await billing(faultAt(12, () => (now += ms)), { batchSize: 50 }).processBatch(messages(1, 15));

@@ -37,6 +37,7 @@ test("a wrong option is refused when it is given", async () => {
     leaseMs: [0, Infinity],
     timeoutMs: [0, 2 ** 31],
     batchSize: [0, 4.5, 10_001],
+    concurrency: [0, 4.5, 10_001],
     pollIntervalMs: [0, "1"],
     shutdownTimeoutMs: [-1, NaN],
     isolation: ["snapshot", "SERIALIZABLE; SELECT"],

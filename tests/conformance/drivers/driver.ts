@@ -16,6 +16,7 @@ const options = {
   shutdownTimeoutMs: setting("INBOX_SHUTDOWN_TIMEOUT", 1000),
   pollIntervalMs: setting("INBOX_POLL_INTERVAL", 1000),
   batchSize: setting("INBOX_BATCH_SIZE", 1),
+  concurrency: setting("INBOX_CONCURRENCY", 1),
 };
 const queue: Message[] = [];
 let working = 0;
