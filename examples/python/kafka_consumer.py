@@ -8,12 +8,15 @@ import logging
 import os
 import sys
 from contextlib import closing, suppress
+from datetime import timedelta
 from threading import Thread
 
 import confluent_kafka
 from psycopg import Connection
 from psycopg_pool import ConnectionPool
 from sequential_inbox import Consumer, Message, Permanent, stop_on_signal
+
+MAX_RECORDS = 500  # enough to give each thread a batch
 
 log = logging.getLogger(__name__)
 
@@ -60,9 +63,9 @@ def deliver(records: list[confluent_kafka.Message]) -> None:
 
 
 def fetch() -> list[confluent_kafka.Message]:
-    """Waits for one record, and adds those that have already arrived. A shutdown waits for them, so take only one batch."""
+    """Waits for one record, and adds those that have already arrived. A shutdown waits for them, so their number is limited."""
     first = kafka.poll(1)
-    events = [] if first is None else [first, *kafka.consume(orders.batch_size - 1, timeout=0)]
+    events = [] if first is None else [first, *kafka.consume(MAX_RECORDS - 1, timeout=0)]
     for problem in filter(None, (it.error() for it in events)):
         if problem.code() == confluent_kafka.KafkaError._FATAL:
             raise confluent_kafka.KafkaException(problem)
@@ -70,8 +73,10 @@ def fetch() -> list[confluent_kafka.Message]:
     return [it for it in events if it.error() is None]
 
 
-pool = ConnectionPool(os.environ["DATABASE"], min_size=6, open=True)
-orders, stop = Consumer(pool, "orders", reserve, batch_size=50), stop_on_signal()
+# The connections are for 16 contexts at once, 4 workers, and their poll.
+pool = ConnectionPool(os.environ["DATABASE"], min_size=21, timeout=5, kwargs={"connect_timeout": 5}, open=True)
+orders = Consumer(pool, "orders", reserve, concurrency=16, batch_size=50, timeout=timedelta(seconds=20))
+stop = stop_on_signal()
 settings = {"bootstrap.servers": os.environ["BROKERS"], "group.id": "orders", "auto.offset.reset": "earliest"}
 settings |= {"enable.auto.offset.store": "false"} | dict(it.split("=", 1) for it in sys.argv[1:])
 with closing(confluent_kafka.Consumer(settings)) as kafka:

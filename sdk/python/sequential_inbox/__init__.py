@@ -2,7 +2,7 @@
 
 The rules of the conformance suite, such as W1, are coroutines, and _styles.py runs them with threads or with asyncio. A consumer
 derives from one class for each job: Policy, Transactions, Inbox, HandlerRunner and Processor.
-_batches.py and _workers.py use it. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
+_batches.py, _concurrency.py and _workers.py use it. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
 """
 
 from importlib import import_module

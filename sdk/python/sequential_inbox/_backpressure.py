@@ -13,6 +13,7 @@ from ._styles import Event, Style
 PRICE = 2  # the finished messages for which a stored one waits
 SECONDS_EACH = 0.1
 SECONDS_IN_ALL = 1
+MESSAGES_PER_WAIT = round(SECONDS_IN_ALL / SECONDS_EACH)
 
 
 class Backpressure:

@@ -35,9 +35,10 @@ class Batches:
         self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
 
-    async def run(self) -> list[Outcome]:
+    async def run(self, is_stopped: Callable[[], bool] = lambda: False) -> list[Outcome]:
+        """If it is stopped, it returns the outcomes so far."""
         outcomes = []
-        while self.todo:
+        while self.todo and not is_stopped():
             outcomes += [outcome for _, outcome in await self.step()]
         if self.exit:  # a signal handler may have raised it
             raise self.exit
@@ -59,7 +60,7 @@ class Batches:
         return outcome
 
     async def run_together(self, group: list[Delivery]) -> list[Outcome]:
-        consumer, start = self.consumer, time.monotonic()
+        consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
         to_blame, reached = group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
         try:
@@ -84,10 +85,10 @@ class Batches:
                 self.exit = error
             for it in to_blame:
                 it.runs_by_itself = True
-            self.size.after_failed_batch(reached, time.monotonic() - start)
+            self.size.after_failed_batch(reached, time.monotonic() - start, generation)
             self.log(str(error) if isinstance(error, Unfit) else sqlstate(error) or type(error).__name__)
             return []
-        self.size.after_batch(len(group), time.monotonic() - start)
+        self.size.after_batch(len(group), time.monotonic() - start, generation)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         for index, (delivery, outcome) in enumerate(zip(group, outcomes, strict=True)):
             (spans.get(index) or consumer._span(delivery.message)).end(outcome)

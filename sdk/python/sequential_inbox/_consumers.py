@@ -4,11 +4,13 @@ import inspect
 from collections.abc import Iterable
 from contextlib import nullcontext
 
-from ._backpressure import Backpressure
+from ._backpressure import MESSAGES_PER_WAIT, Backpressure
 from ._batch_size import SMALLEST, BatchSize
 from ._batches import Batches
+from ._concurrency import ConcurrentCall
 from ._message import Message, Outcome
 from ._policy import MAX_MESSAGES, Handler, check_count
+from ._pool_budget import reserve
 from ._processor import Processor
 from ._signals import stop_for_work
 from ._styles import Event, Tasks, Threads, finish
@@ -38,7 +40,11 @@ class AnyStyle(Processor[Handler]):
         return outcome
 
     async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
-        outcomes = await Batches(self, self._reader_size, [self._prepare(it) for it in messages], self._deliver).run()
+        deliveries = [self._prepare(it) for it in messages]
+        if self.concurrency == 1:
+            outcomes = await Batches(self, self._reader_size, deliveries, self._deliver).run()
+        else:
+            outcomes = await ConcurrentCall(self, self._reader_size, deliveries).run()
         await self._tell_workers(outcomes)
         return outcomes
 
@@ -49,7 +55,10 @@ class AnyStyle(Processor[Handler]):
             if work.pause > LONG_PAUSE_SECONDS:  # W19
                 work.wake.set()
         if stored := outcomes.count("not_taken"):
-            await self._backpressure.yield_to_workers(stored)
+            # One wait is limited, and a concurrent call can store more than the workers drain in that time (W42).
+            step = stored if self.concurrency == 1 else MESSAGES_PER_WAIT
+            for left in range(stored, 0, -step):
+                await self._backpressure.yield_to_workers(min(left, step))
 
     async def _put(self, message: Message, within: object) -> None:
         await self._store(message, within)
@@ -58,7 +67,7 @@ class AnyStyle(Processor[Handler]):
 
     async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
-        with stop_for_work() if given is None else nullcontext(given) as stop:
+        with stop_for_work() if given is None else nullcontext(given) as stop, reserve(self._pool_key(), concurrency):
             self._works.add(work := Workers(self, process, concurrency, stop, self._workers_size, self._backpressure))
             try:
                 await work.run()
@@ -79,7 +88,10 @@ class Blocking(AnyStyle[Handler]):
         return finish(self._process(message))
 
     def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
-        """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
+        """Does process() for each, and returns the outcomes in the same order. If it raises, repeat all.
+
+        Up to `concurrency` contexts run at once, and up to `batch_size` messages share a transaction.
+        """
         return finish(self._process_batch(messages))
 
     def put(self, message: Message, *, within: object = None) -> None:
@@ -114,7 +126,10 @@ class Async(AnyStyle[Handler]):
         return await self._process(message)
 
     async def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
-        """Does process() for each in turn, with up to `batch_size` in a transaction. If it raises, repeat all."""
+        """Does process() for each, and returns the outcomes in the same order. If it raises, repeat all.
+
+        Up to `concurrency` contexts run at once, and up to `batch_size` messages share a transaction.
+        """
         return await self._process_batch(messages)
 
     async def put(self, message: Message, *, within: object = None) -> None:

@@ -27,6 +27,7 @@ class Policy(Generic[Handler]):
     shutdown_timeout: timedelta | None = None  # this long after the stop, work() cancels its handlers
     poll_interval: timedelta = timedelta(seconds=1)  # the longest wait between two polls
     batch_size: int = 1  # how many messages may share a transaction; keep 1 if a handler changes a cache or memory
+    concurrency: int = 1  # how many contexts process_batch() handles at once, each on its own connection
     isolation: Isolation | None = None  # of a handler's transaction; by default that of the connection
     schema: str = "inbox"
 
@@ -35,6 +36,7 @@ class Policy(Generic[Handler]):
         check_name("schema", self.schema)
         check_count("max_attempts", self.max_attempts, 2**31 - 1)
         check_count("batch_size", self.batch_size, MAX_MESSAGES)
+        check_count("concurrency", self.concurrency, MAX_MESSAGES)
         check_duration("backoff", self.backoff, timedelta(0))
         check_duration("lease", self.lease, timedelta.resolution)
         check_duration("poll_interval", self.poll_interval, timedelta.resolution)

@@ -1,5 +1,6 @@
 """The consumers for psycopg's pools."""
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -42,6 +43,9 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
     def _pool_key(self) -> object:
         return self.pool
 
+    def _pool_size(self) -> float:
+        return self.pool.max_size or math.inf  # a null pool can have no limit
+
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         block = None
@@ -72,6 +76,9 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
 
     def _pool_key(self) -> object:
         return self.pool
+
+    def _pool_size(self) -> float:
+        return self.pool.max_size or math.inf  # a null pool can have no limit
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:

@@ -28,6 +28,7 @@ NewSession = Callable[..., Session | AsyncSession]
 PRIVATE_MEMBERS = {
     "engine:Connection": ["_commit_impl", "_rollback_impl", "_transaction"],
     "orm:SessionTransaction": ["_prepare_impl"],
+    "pool:QueuePool": ["_max_overflow"],
     "pool.base:_ConnectionFairy": ["_connection_record"],
     "pool.base:_ConnectionRecord": ["finalize_callback"],
     "dialects.postgresql.asyncpg:AsyncAdapt_asyncpg_connection": ["_start_transaction", "_transaction"],

@@ -33,8 +33,11 @@ class Style(Protocol):
     def workers(self, count: int) -> AbstractContextManager[Start]:
         """Returns a function that starts jobs, of which `count` can run at once. Leaving the block waits for none."""
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
-        """Starts a job that the caller waits for, or abandons."""
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
+        """Starts a job that the caller waits for, or abandons. Jobs that it runs at once have different slots."""
+
+    def close_connections(self) -> None:
+        """Closes those that a framework keeps for the current thread. Only our own threads call it."""
 
     def event(self) -> Event: ...
 
@@ -82,6 +85,7 @@ class Threads:
                     job.set_result(context.run(finish, coroutine))
                 except BaseException as error:
                     job.set_exception(error)
+            self.close_connections()
 
         try:
             for _ in range(count):
@@ -91,15 +95,21 @@ class Threads:
             for _ in range(count):
                 jobs.put(None)
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
-        """Each caller keeps one thread, until it abandons a job. The thread ends when nothing refers to its block."""
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
+        """Each caller keeps one thread for each slot, until it abandons a job. That ends when nothing refers to its block."""
         own, pid = self._callers, os.getpid()
-        if getattr(own, "pid", None) != pid or not own.job.done():
-            own.block = self.workers(1)
-            own.start = own.block.__enter__()
-        job: Job = own.start(coroutine)
-        own.job, own.pid = job, pid
+        if getattr(own, "pid", None) != pid:
+            own.pid, own.slots = pid, {}
+        block, start, last_job = own.slots.pop(slot, (None, None, None))
+        if last_job is None or not last_job.done():
+            block = self.workers(1)
+            start = block.__enter__()
+        job: Job = start(coroutine)
+        own.slots[slot] = block, start, job
         return job
+
+    def close_connections(self) -> None:
+        pass
 
     def event(self) -> Event:
         return threading.Event()
@@ -122,10 +132,13 @@ class Tasks:
     def workers(self, count: int) -> Iterator[Start]:
         yield self.start_beside
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object]) -> Job:
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
         self._tasks.add(task := asyncio.create_task(coroutine))
         task.add_done_callback(self._tasks.discard)
         return task
+
+    def close_connections(self) -> None:
+        pass
 
     def event(self) -> Event:
         return asyncio.Event()

@@ -52,6 +52,10 @@ class Transactions(Policy[Handler], ABC):
         """Returns the same object for all consumers that share their connections."""
 
     @abstractmethod
+    def _pool_size(self) -> float:
+        """Returns how many connections the caller's threads or tasks can have at once, which may be infinite."""
+
+    @abstractmethod
     def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 

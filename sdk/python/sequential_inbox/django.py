@@ -1,6 +1,7 @@
 """The consumer for Django. The handler gets only the message, and uses the ORM on the default database."""
 
 import logging
+import math
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
@@ -20,7 +21,7 @@ from ._drivers.base import Driver
 from ._errors import log_callback
 from ._handler import Running
 from ._policy import Isolation
-from ._styles import Event
+from ._styles import Event, Threads
 from ._transaction import ENDED, Transaction
 from ._values import wrong_type
 
@@ -29,9 +30,16 @@ __all__ = ["Consumer", "Message", "drain", "process"]
 _log = logging.getLogger("sequential_inbox")
 
 
+class _DjangoThreads(Threads):
+    def close_connections(self) -> None:
+        connections.close_all()
+
+
 @dataclass
 class Consumer(Blocking[Callable[[_message.Message], object]]):
     """Consumer(name, handle, …) takes a sequential_inbox.Message, and has the methods of sequential_inbox.Consumer."""
+
+    _style = _DjangoThreads()
 
     def put(self, message: _message.Message, *, within: object = None) -> None:
         """Stores the message for work(). With django.db.connection as `within`, it joins your atomic block.
@@ -59,6 +67,12 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
     def _pool_key(self) -> object:
         return connections
+
+    def _pool_size(self) -> float:
+        db = connections[DEFAULT_DB_ALIAS]
+        if db.in_atomic_block:  # as in a TestCase, whose data no other connection can see
+            return 1
+        return pool.max_size if (pool := getattr(db, "pool", None)) else math.inf
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:

@@ -1,6 +1,7 @@
 """The consumers for SQLAlchemy, with psycopg, psycopg2 or asyncpg. The handler gets a session and the message."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -8,7 +9,7 @@ from functools import partial
 from typing import Any, Generic, NamedTuple
 from weakref import WeakKeyDictionary
 
-from sqlalchemy import Connection, Engine
+from sqlalchemy import Connection, Engine, NullPool, QueuePool
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from typing_extensions import TypeVar  # SQLAlchemy needs it too
@@ -46,6 +47,9 @@ class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEng
     def _pool_key(self) -> object:
         return _engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].pool
 
+    def _pool_size(self) -> float:
+        return _size_of(self._pool_key())
+
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
@@ -69,6 +73,9 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
 
     def _pool_key(self) -> object:
         return _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].pool
+
+    def _pool_size(self) -> float:
+        return _size_of(self._pool_key())
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
@@ -96,6 +103,13 @@ def _engine_and_sessions(
     if engine.driver not in ("psycopg", "psycopg2", "asyncpg"):
         raise ValueError(f"the engine's driver must be psycopg, psycopg2 or asyncpg, not {engine.driver}")
     return engine, given if is_maker else partial(session_class, engine)
+
+
+def _size_of(pool: object) -> float:
+    """Other kinds count as one connection: a StaticPool, for example, would give the same one to all threads."""
+    if isinstance(pool, QueuePool):
+        return math.inf if pool._max_overflow < 0 else pool.size() + pool._max_overflow
+    return math.inf if isinstance(pool, NullPool) else 1
 
 
 def _check_sessions(maker: Any) -> None:

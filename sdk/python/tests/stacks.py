@@ -23,7 +23,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from support import HAS_PSYCOPG
+from support import HAS_PSYCOPG, until
 
 Handler = Callable[[Any, Message], Awaitable[object]]
 
@@ -44,7 +44,7 @@ async def settled(result: Any) -> Any:
 
 
 class Stack:
-    """`source` is the pool or the engine, with one connection."""
+    """`source` is the pool or the engine."""
 
     def __init__(self, consumer_class: Any, source: Any = None, runner: asyncio.Runner | None = None) -> None:
         self.consumer_class, self.source, self.runner = consumer_class, source, runner
@@ -61,6 +61,10 @@ class Stack:
         """Returns the first value."""
         cursor = await settled(db.execute(sql))
         return cursor.description and (await settled(cursor.fetchone()))[0]
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Lets the other threads or tasks run meanwhile."""
+        await asyncio.to_thread(until, condition) if self.runner else until(condition)
 
     async def book(self, db: Any, message: Message) -> None:
         await self.execute(db, f"INSERT INTO ledger (message_id) VALUES ('{message.id}')")
@@ -111,26 +115,26 @@ NAMES = ["django", *SQLALCHEMY] + ["pool", "async_pool"] * HAS_PSYCOPG
 
 
 @contextmanager
-def started(name: str, **options: Any) -> Iterator[Stack]:
-    """The options are those of the pool or the engine."""
+def started(name: str, size: int = 1, **options: Any) -> Iterator[Stack]:
+    """The size and the options are those of the pool or the engine."""
     with asyncio.Runner() as runner, ExitStack() as stack:
         if name == "django":
             yield DjangoStack(django_inbox.Consumer)
         elif name in ("psycopg2", "psycopg"):
-            engine = create_engine(f"postgresql+{name}://", pool_size=1, max_overflow=0, **options)
+            engine = create_engine(f"postgresql+{name}://", pool_size=size, max_overflow=0, **options)
             stack.callback(engine.dispose)
             yield SqlalchemyStack(sqlalchemy_inbox.Consumer, engine)
         elif name in SQLALCHEMY:
-            async_engine = create_async_engine(f"postgresql+{name}://", pool_size=1, max_overflow=0, **options)
+            async_engine = create_async_engine(f"postgresql+{name}://", pool_size=size, max_overflow=0, **options)
             stack.callback(lambda: runner.run(async_engine.dispose()))
             yield SqlalchemyStack(sqlalchemy_inbox.AsyncConsumer, async_engine, runner)
         else:
             from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
             if name == "pool":
-                yield Stack(sequential_inbox.Consumer, stack.enter_context(ConnectionPool(min_size=1, **options)))
+                yield Stack(sequential_inbox.Consumer, stack.enter_context(ConnectionPool(min_size=size, **options)))
             else:
-                pool = AsyncConnectionPool(min_size=1, open=False, **options)
+                pool = AsyncConnectionPool(min_size=size, open=False, **options)
                 runner.run(pool.open())
                 stack.callback(lambda: runner.run(pool.close()))
                 yield Stack(sequential_inbox.AsyncConsumer, pool, runner)

@@ -85,27 +85,27 @@ def test_the_size_follows_failures_and_times() -> None:
         size.after_single(0.05)
     size.after_single(0)
     assert size.value == 4
-    steps = (4, 0.05, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.2, 6), (5, 0.4, 2.5), (5, 0.4, 2.5), (4, 9, 1)
+    steps = (4, 0.151, 4), (4, 0.15, 5), (4, 0, 5), (5, 0, 6), (6, 0, 6), (6, 0.2, 6), (5, 0.4, 2.5), (5, 0.4, 2.5), (4, 9, 1)
     for count, seconds, expected in steps:
-        size.after_batch(count, seconds)
+        size.after_batch(count, seconds, size.generation)
         assert size.value == approx(expected)
     size.set(6)
-    size.after_failed_batch(6, 0.2)
+    size.after_failed_batch(6, 0.2, size.generation)
     assert size.value == approx(4.2) and size.messages() == 4
-    size.after_failed_batch(3, 0.3)
+    size.after_failed_batch(3, 0.3, size.generation)
     assert size.value == approx(1.4)
 
 
 def test_batches_that_keep_failing_are_seldom_tried() -> None:
     size, waits = BatchSize(4, 50), []
     for _ in range(10):
-        size.after_failed_batch(1, 0)
+        size.after_failed_batch(1, 0, size.generation)
         waits.append(0)
         while size.messages() == 1:
             size.after_single(0)
             waits[-1] += 1
     assert waits == approx([120, 240, 480, 960, 1920, 3840, 7680, 12_000, 12_000, 12_000], rel=0.01)
-    size.after_batch(4, 0.1)
-    size.after_failed_batch(1, 0)
+    size.after_batch(4, 0.2, size.generation)
+    size.after_failed_batch(1, 0, size.generation)
     size.after_single(0)
     assert size.value == approx(2.81, abs=0.001)

@@ -37,7 +37,8 @@ DELAYS: dict[str, Any] = {
     "postpone_text": "soon",
 }
 SCHEMA = os.environ["INBOX_SCHEMA"]
-OPTIONS = {"schema": SCHEMA, "batch_size": int(os.environ.get("INBOX_BATCH_SIZE", "1"))} | {
+COUNTS = {name: int(os.environ.get(f"INBOX_{name.upper()}", "1")) for name in ("batch_size", "concurrency")}
+OPTIONS = {"schema": SCHEMA, **COUNTS} | {
     name: timedelta(seconds=float(seconds))
     for name in ("lease", "timeout", "shutdown_timeout", "poll_interval")
     if (seconds := os.environ.get(f"INBOX_{name.upper()}"))
