@@ -38,7 +38,7 @@ export class Consumer {
     this.#handle = handle;
     this.#runner = new Runner(handle, this.#settings);
     this.#processor = this.#newProcessor(MIN_BATCH);
-    this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings.batchSize);
+    this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
     logLostConnections(pool, this.#settings.logger);
   }
 

@@ -5,7 +5,7 @@ import { Loan } from "./loan.js";
 import { warn, warnOnce } from "./log.js";
 import { copyOf, type Job, type Message } from "./message.js";
 import type { Settings } from "./policy.js";
-import { after } from "./time.js";
+import { after, clearTimeout } from "./time.js";
 import type { Transaction } from "./transaction.js";
 
 /** Writes through `db`, and throws to roll back. A consumer always passes `signal`, and aborts it to cancel the handler. */

@@ -5,8 +5,8 @@ import { DEADLINE_MS, Patience } from "./deadlines.js";
 import { decisionOf, describe, Permanent, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
 import type { Settings } from "./policy.js";
-import { escapeNonAscii, replaceInvalid, storedKey } from "./text.js";
-import { interval } from "./time.js";
+import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
+import { interval, now } from "./time.js";
 import { isLoss, Transaction, type Database } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
@@ -70,14 +70,14 @@ export class Inbox {
 
   /** It is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
   async put(message: Arguments): Promise<void> {
-    const end = performance.now() + PUT_REPEAT_MS;
+    const end = now() + PUT_REPEAT_MS;
     for (let repeats = 0, refusals = 0; ; repeats++) {
       const transaction = await this.connect();
       try {
         return void (await transaction.run(() => this.#call(transaction, "inbox_put", message)));
       } catch (error) {
         if (sqlstateOf(error) === "25006") refusals++;
-        if (!isLoss(error) || repeats === PUT_REPEATS || refusals > READ_ONLY_REPEATS || performance.now() >= end) throw error;
+        if (!isLoss(error) || repeats === PUT_REPEATS || refusals > READ_ONLY_REPEATS || now() >= end) throw error;
       }
     }
   }
@@ -97,7 +97,10 @@ export class Inbox {
     const transaction = await this.connect();
     const poll = (ms: number): Promise<Message[]> => transaction.query<Message>(sql, values, ms);
     const messages = await transaction.run(() => this.#polls.within(leaseMs, poll), { isLocal: true });
-    for (const it of messages) if (typeof it.payloadText === "string") it.payload ??= Buffer.from(it.payloadText);
+    for (const it of messages) {
+      if (typeof it.payloadText === "string") it.payload ??= Buffer.from(it.payloadText);
+      else if (it.payload) it.payloadText = validText(it.payload); // the database's encoding may lack a character
+    }
     return messages;
   }
 

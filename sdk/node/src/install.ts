@@ -1,9 +1,9 @@
 // Installs or upgrades the inbox (W27, W39).
 
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Pool } from "pg";
 import { sqlstateOf } from "./errors.js";
 import { checkName } from "./policy.js";
+import { after } from "./time.js";
 import { Transaction } from "./transaction.js";
 
 /** Returns a row if the schema has this version or a newer one. Every role can read the catalog. */
@@ -29,7 +29,7 @@ export async function install(pool: Pool, { schema = "inbox" }: { schema?: strin
       const sqlstate = sqlstateOf(error);
       if (attempt === ATTEMPTS || (sqlstate !== "55P03" && sqlstate !== "40P01")) throw error;
     }
-    await sleep(PAUSE_MS);
+    await new Promise<void>((resolve) => after(PAUSE_MS, resolve));
   }
 }
 

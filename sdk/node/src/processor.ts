@@ -10,7 +10,7 @@ import { logFailure, warnOnce } from "./log.js";
 import type { Job } from "./message.js";
 import type { Settings } from "./policy.js";
 import { Span } from "./telemetry.js";
-import { nextTurn } from "./time.js";
+import { nextTurn, now } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
@@ -50,7 +50,7 @@ export class Processor {
 
   /** How many transactions wait for a handler that has outlived its lease. */
   get overdue(): number {
-    const limit = performance.now() - this.#settings.leaseMs;
+    const limit = now() - this.#settings.leaseMs;
     return [...this.#open.values()].filter(({ handlerSince = Infinity }) => handlerSince < limit).length;
   }
 
@@ -87,9 +87,9 @@ export class Processor {
     const batch = nextBatch(jobs, this.size.current);
     if (batch.length >= MIN_BATCH) return this.#processBatch(batch);
 
-    const start = performance.now();
+    const start = now();
     const outcome = await this.process(first);
-    if (outcome === "processed" || outcome === "not_taken") this.size.afterSingle(performance.now() - start);
+    if (outcome === "processed" || outcome === "not_taken") this.size.afterSingle(now() - start);
     return [outcome];
   }
 
@@ -129,7 +129,7 @@ export class Processor {
 
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
-    const start = performance.now();
+    const start = now();
     const { epoch } = this.size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
@@ -140,15 +140,15 @@ export class Processor {
         for (const job of jobs.filter((_, index) => results[index])) {
           const span = this.#newSpan(job);
           spans.set((running = job), span);
-          const began = performance.now();
+          const began = now();
           loans.push(await span.run(() => this.#handle(transaction, job)));
-          if (performance.now() - began >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
+          if (now() - began >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
         }
         running = undefined;
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
-      this.size.afterBatch(epoch, performance.now() - start, jobs.length);
+      this.size.afterBatch(epoch, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (spans.get(job) ?? this.#newSpan(job)).end(outcome);
@@ -157,7 +157,7 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.size.afterFailedBatch(epoch, performance.now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      this.size.afterFailedBatch(epoch, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";
@@ -179,7 +179,7 @@ export class Processor {
 
   #handle(transaction: Transaction, job: Job): Promise<Loan> {
     const state = this.#open.get(transaction) ?? {};
-    state.handlerSince = performance.now();
+    state.handlerSince = now();
     return this.#runner.run(transaction, job).finally(() => (state.handlerSince = undefined));
   }
 

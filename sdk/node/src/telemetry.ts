@@ -2,6 +2,7 @@
 
 import type * as Api from "@opentelemetry/api";
 import { classOf } from "./errors.js";
+import { now } from "./time.js";
 
 const SCOPE = "sequential_inbox";
 const BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10];
@@ -41,7 +42,7 @@ export function outsideOfTraces<T>(work: () => T): T {
 
 /** The span and the metrics of one attempt at a message. Nothing of its content, and no error's text, leaves the process. */
 export class Span {
-  readonly #start = performance.now();
+  readonly #start = now();
   readonly #attributes: Record<string, string>;
   #span: Api.Span | undefined;
   #context: Api.Context | undefined;
@@ -75,7 +76,7 @@ export class Span {
 
   /** `repeated` is not counted, because the message runs again after its batch was rolled back. */
   end(outcome: string): void {
-    const seconds = (performance.now() - this.#start) / 1000;
+    const seconds = (now() - this.#start) / 1000;
     this.#attributes["inbox.outcome"] = outcome;
     withApi(() => this.#span?.setAttributes(this.#attributes).end());
     if (outcome === "repeated") return;

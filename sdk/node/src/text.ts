@@ -13,6 +13,13 @@ export function textOf(bytes: Buffer): string {
   return text.includes("\ufffd") && !Buffer.from(text).equals(bytes) ? `\\x${bytes.toString("hex")}` : text;
 }
 
+/** Returns null for bytes that a database in UTF-8 would refuse as text. */
+export function validText(bytes: Buffer): string | null {
+  if (bytes.includes(0)) return null;
+  const text = bytes.toString();
+  return Buffer.from(text).equals(bytes) ? text : null;
+}
+
 export function replaceInvalid(text: string): string {
   return text.replace(INVALID, "\ufffd");
 }

@@ -1,4 +1,10 @@
+import { performance } from "node:perf_hooks";
+import * as timers from "node:timers";
 import { promisify } from "node:util";
+
+// Copied at load, so that the fake timers of a user's test neither stop the workers nor let a deadline pass.
+export const { clearImmediate, clearTimeout, setImmediate } = timers;
+const { setTimeout } = timers;
 
 /** The inbox's limit of 1,000 years. PostgreSQL compares intervals as if a year had 360 days. */
 export const MAX_INTERVAL_MS = 1000 * 360 * 86_400_000;
@@ -11,8 +17,11 @@ export function interval(ms: number): string {
   return `${Math.min(Math.max(ms, 0), MAX_INTERVAL_MS).toFixed(3)} ms`;
 }
 
-/** Resolves when the event loop has had a turn. Fake timers that a user's test installs later do not hold it up. */
+/** Resolves when the event loop has had a turn. */
 export const nextTurn: () => Promise<void> = promisify(setImmediate);
+
+/** Fake timers replace only the global `performance`. */
+export const now = (): number => performance.now();
 
 export function after(ms: number, action: () => void): NodeJS.Timeout {
   return setTimeout(action, Math.min(Math.max(ms, 0), MAX_TIMER_MS));

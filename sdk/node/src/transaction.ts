@@ -1,14 +1,19 @@
-import type { DatabaseError, Pool, PoolClient, QueryResultRow } from "pg";
+import type { DatabaseError, Pool, PoolClient, PoolConfig, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
 import { Commits, DEADLINE_MS, DeadlineError } from "./deadlines.js";
 import { chainOf, sqlstateOf } from "./errors.js";
 import { log } from "./log.js";
 import { ownParsers } from "./parsers.js";
 import type { Logger, Policy } from "./policy.js";
-import { after, MAX_TIMER_MS } from "./time.js";
+import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from "./time.js";
 
-/** The pool's query_timeout would abandon one COMMIT after another, each with a waiting session (W40). 0 cannot lift it. */
-const COMMIT = { text: "COMMIT", query_timeout: MAX_TIMER_MS };
+/**
+ * The pool's query_timeout would abandon one COMMIT after another, each with a waiting session (W40). 0 cannot lift it.
+ * Without that option, pg must start no timer, because a test's fake timers could fire it.
+ */
+function commitFor(client: PoolClient & { connectionParameters?: PoolConfig }): string | { text: string; query_timeout: number } {
+  return client.connectionParameters?.query_timeout ? { text: "COMMIT", query_timeout: MAX_TIMER_MS } : "COMMIT";
+}
 
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
@@ -121,10 +126,11 @@ export class Transaction {
     try {
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
       const query = values.length > 0 ? { text, values, types: ownParsers } : text;
-      const results = await this.client.query<Row>(text === "COMMIT" ? { ...COMMIT } : query);
+      const results = await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
       return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
     } catch (error) {
-      if (sqlstateOf(error) === "25006") outages.add(Object(error));
+      // The database is read-only, or short of resources. In a handler's statement, the message may be the cause.
+      if (/^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
       throw silence ?? error;
     } finally {
       clearTimeout(timer);

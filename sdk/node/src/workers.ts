@@ -11,7 +11,7 @@ import { MAX_MESSAGES, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { runOf, runsOf, spread } from "./runs.js";
 import { onAbort } from "./signals.js";
-import { after, Bell, waitAtMost } from "./time.js";
+import { after, Bell, clearTimeout, now, waitAtMost } from "./time.js";
 import { isOutage } from "./transaction.js";
 
 /** A poll skips a context that the broker's reader has locked for a moment, so the first waits are short (W19). */
@@ -73,7 +73,7 @@ export class Workers {
   /** The other workers may be waiting for the connections that overdue handlers hold (W33). */
   get isAlive(): boolean {
     const { overdue } = this.#processor;
-    return overdue === 0 || (overdue < this.#concurrency && performance.now() - this.#finishedAt < this.#settings.leaseMs);
+    return overdue === 0 || (overdue < this.#concurrency && now() - this.#finishedAt < this.#settings.leaseMs);
   }
 
   /** Ends the wait for the next poll. */
@@ -151,9 +151,9 @@ export class Workers {
 
   async #runAlone(suspect: Job): Promise<void> {
     const { leaseMs } = this.#settings;
-    const leaseEnd = performance.now() + leaseMs;
+    const leaseEnd = now() + leaseMs;
     // If its lease expired while another consumer's poll hangs, that would count as a crash.
-    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - performance.now(), this.#start([suspect]));
+    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), this.#start([suspect]));
     else await this.#leases.giveBack([suspect]);
     await gate.open();
   }
@@ -192,15 +192,15 @@ export class Workers {
 
   /** Never rejects. */
   async #workOn(share: Job[]): Promise<void> {
-    let end = performance.now() + SHARE_MS;
+    let end = now() + SHARE_MS;
     let left = share;
     try {
       while (left.length > 0 && !this.#stop.aborted) {
         const before = left.length;
         left = await this.#workOnNext(left);
         // If a slow batch that has failed were given back, its bad message might never run by itself.
-        if (left.length === before) end = performance.now() + SHARE_MS;
-        else if (performance.now() > end || gate.isClosed()) break;
+        if (left.length === before) end = now() + SHARE_MS;
+        else if (now() > end || gate.isClosed()) break;
       }
     } catch (error) {
       const [failed] = left;
@@ -217,7 +217,7 @@ export class Workers {
   async #workOnNext(jobs: Job[]): Promise<Job[]> {
     const outcomes = await this.#source.processNext(jobs);
     const [finished, left] = [jobs.slice(0, outcomes.length), jobs.slice(outcomes.length)];
-    if (finished.length > 0) this.#finishedAt = performance.now();
+    if (finished.length > 0) this.#finishedAt = now();
     this.#source.report(finished.length);
     const stops = new Map<unknown, Outcome | undefined>();
     for (const [index, job] of finished.entries()) if (outcomes[index] !== "processed") stops.set(runOf(job), outcomes[index]);

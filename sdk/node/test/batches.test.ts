@@ -1,5 +1,6 @@
 // Batches. The clock stands still unless a handler moves it, so their sizes do not depend on the machine.
 
+import "./mockable-timers.js";
 import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
 import pg from "pg";

@@ -1,5 +1,6 @@
 // Outages and deadlines. A test makes a deadline pass by calling its timer.
 
+import "./mockable-timers.js";
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import pg from "pg";
@@ -37,6 +38,23 @@ const stored = (): Promise<unknown[]> => column("SELECT attempts FROM inbox.inbo
 test("a full disk uses no attempt", async () => {
   const consumer = billing((db) => db.query("DO 'BEGIN RAISE disk_full; END'"), { maxAttempts: 1 });
   assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["postponed", [0]]);
+});
+
+const OUT_OF_MEMORY = "DO 'BEGIN RAISE out_of_memory; END'";
+for (const [call, outcome, attempts] of [["inbox_take", "postponed", 0], ["inbox_done", "postponed", 0], ["INSERT", "retry", 1]] as const) {
+  test(`a lack of memory in ${call} uses ${attempts} attempts`, async (t) => {
+    const short = interceptedPool(t, (text, send, client) => (text.includes(call) ? client.query(OUT_OF_MEMORY) : send()));
+    assert.deepEqual([await new Consumer(short, "billing", book).process({ id: "m" }), await stored()], [outcome, [attempts]]);
+  });
+}
+
+test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BEGIN", async (t) => {
+  const sent: string[] = [];
+  const consumer = new Consumer(interceptedPool(t, (text, send) => {
+    if (/^[A-Z]+$/.test(text)) sent.push(text);
+    return send();
+  }), "billing", (db) => db.query("CREATE TABLE twice (n integer UNIQUE INITIALLY DEFERRED); INSERT INTO twice VALUES (1), (1)"));
+  assert.deepEqual([await consumer.process({ id: "m" }), sent], ["retry", ["BEGIN", "COMMIT", "ROLLBACK", "BEGIN", "COMMIT"]]);
 });
 
 test("a handler's own write in a read-only transaction is its failure", async () => {

@@ -6,8 +6,9 @@ import { readdirSync } from "node:fs";
 import { createRequire } from "node:module";
 import { text } from "node:stream/consumers";
 import { test } from "node:test";
+import timers from "node:timers";
 import pg from "pg";
-import { Consumer, Permanent, type Handler, type Policy } from "sequential-inbox";
+import { Consumer, install, Permanent, type Handler, type Policy } from "sequential-inbox";
 import { book, column, connectionString, drain, ledger, memoryLogger, node, pool, runProgram, until } from "./support.js";
 
 test("a duplicate, a failure and an early message", async () => {
@@ -50,8 +51,41 @@ test("the program of 0.6.0 with only its import changed", async (t) => {
   assert.deepEqual([await exit, await ledger()], [[0, null], ["evt-1", "evt-2"]]);
 });
 
-for (const file of ["0.7.0/program.js", "0.7.0/install.cjs", "0.9.0/program.js"]) {
+for (const file of ["0.7.0/program.js", "0.7.0/install.cjs", "0.9.0/program.js", "0.10.0/program.js"]) {
   test(`the unchanged ${file}`, () => runProgram(file));
+}
+
+test("fake timers and clocks do not affect a consumer", async (t) => {
+  const untimed = new pg.Pool({ connectionString, idleTimeoutMillis: 0 });
+  t.after(() => untimed.end());
+  const stop = new AbortController();
+  const consumer = new Consumer(untimed, "faked", async (_, { attempts }) => {
+    assert.notEqual(attempts, 0);
+    stop.abort();
+  }, { backoffMs: 50, timeoutMs: 60_000 });
+  const fakes = [globalThis, timers].flatMap((it) => [t.mock.method(it, "setTimeout"), t.mock.method(it, "setImmediate")]);
+  const real = performance;
+  const now = t.mock.fn(() => 0);
+  Object.assign(globalThis, { performance: { now } });
+  t.after(() => Object.assign(globalThis, { performance: real }));
+  await Promise.all([consumer.work(1, stop.signal), consumer.process({ id: "m" })]);
+  assert.deepEqual([...fakes, now].map((it) => it.mock.callCount()), [0, 0, 0, 0, 0]);
+});
+
+for (const encoding of ["SQL_ASCII", "WIN1252"]) {
+  test(`a retry has its payload in a database in ${encoding}`, async (t) => {
+    const url = new URL(connectionString);
+    url.pathname += "_encoded";
+    await pool.query(`CREATE DATABASE ${url.pathname.slice(1)} TEMPLATE template0 ENCODING '${encoding}' LOCALE 'C'`);
+    const encoded = new pg.Pool({ connectionString: url.href });
+    t.after(() => encoded.end().then(() => pool.query(`DROP DATABASE ${url.pathname.slice(1)}`)));
+    await install(encoded);
+    const consumer = new Consumer(encoded, "encoded", async () => assert.fail("no 🙂"), { backoffMs: 0 });
+    const sent = [{ id: "é", payloadText: "é 🙂" }, { id: "bytes", payload: Buffer.from([0xff]) }];
+    assert.deepEqual(await consumer.processBatch(sent), ["retry", "retry"]);
+    const polled = (await consumer.poll(2)).map((it) => [it.id, it.payloadText, it.payload]);
+    assert.deepEqual(polled, [["é", "é 🙂", Buffer.from("é 🙂")], ["bytes", null, Buffer.from([0xff])]]);
+  });
 }
 
 test("Ctrl-C after SIGTERM ends the process", async () => {
