@@ -9,7 +9,6 @@ import logging
 import math
 import os
 import threading
-import time
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Self
@@ -60,6 +59,13 @@ class Deadline:
             self.expect_answer(commits)
             self.allow_cancel = driver.forbid_cancel()
 
+    def is_committing(self) -> bool:
+        return self.allow_cancel is not None
+
+    def expect_rollback(self) -> None:
+        self.is_rolling_back = True
+        self.expect_answer()
+
     def lift(self) -> None:
         with self.lock:
             self.at, self.beginner = math.inf, None
@@ -87,7 +93,7 @@ class Deadline:
             self.has_passed |= not self.is_rolling_back  # a failure before it is still a failure
             log.warning("%s: the database has not answered before the deadline, so its connection is discarded", self.consumer)
             try:
-                self.cut(self.allow_cancel is None)
+                self.cut(not self.is_committing())
             except Exception as error:  # the driver may have closed it just now
                 log.warning("%s: cannot discard the connection: %r", self.consumer, error)
 
@@ -112,10 +118,11 @@ class Watchdog:
         self.deadlines.add(deadline)
 
     def run(self, deadlines: set[Deadline]) -> None:
+        never = threading.Event()  # tests often mock time.sleep(), and each deadline would then pass at once
         while deadlines is self.deadlines:  # a greenlet survives a fork
             for deadline in deadlines.copy():
                 deadline.tick()
-            time.sleep(TICK_SECONDS)
+            never.wait(TICK_SECONDS)
 
 
 watchdog = Watchdog()

@@ -9,6 +9,7 @@ from ._values import readable
 
 READ_ONLY = "25006"
 DISK_FULL = "53100"
+INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
 TRANSIENT = "40", "55P03", "57"  # conflicts, timeouts and cancels
 REFUSED_LOGIN = "The server has refused the connection."  # a note, because its SQLSTATE can be that of a statement
@@ -46,7 +47,12 @@ def sqlstate(error: BaseException) -> str | None:
 
 def is_outage(error: BaseException) -> bool:
     """Returns whether the inbox's own call has failed for a reason that says nothing about its message."""
-    return sqlstate(error) in (READ_ONLY, DISK_FULL) or isinstance(error, CommitWaits) or is_lost(error)
+    return is_refusal(error) or is_lost(error)
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Returns whether that reason is the state of the server, and not a lost connection."""
+    return (sqlstate(error) or "").startswith((READ_ONLY, INSUFFICIENT_RESOURCES)) or isinstance(error, CommitWaits)
 
 
 def is_invalid(error: BaseException) -> bool:

@@ -13,13 +13,16 @@ from ._message import Message, Outcome, Permanent
 from ._patience import Patience
 from ._policy import Handler
 from ._transaction import Arguments, Transaction, Transactions
+from ._values import as_text
 
 MAX_REPEATS = 20
 MAX_READ_ONLY_REPEATS = 4  # new connections may be read-only too
 REPEAT_SECONDS = 30
 
-# A text payload comes only as text: its bytes would add twice its size, in hexadecimal.
-POLLED = """id, context, nullif(payload, convert_to(payload_text, 'UTF8')), payload_text, type, "position", message_key,
+# A text payload comes only as text: its bytes would add twice its size, in hexadecimal. With another client
+# encoding than UTF-8 it comes only as bytes, because one character that the driver cannot read would fail the whole poll.
+TEXT = "CASE WHEN pg_client_encoding() = 'UTF8' THEN payload_text END"
+POLLED = f"""id, context, nullif(payload, convert_to({TEXT}, 'UTF8')), {TEXT}, type, "position", message_key,
     CAST(headers AS text), attempts, alone, message_id"""
 LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # no standby needs a lease
 GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
@@ -49,7 +52,9 @@ class Inbox(Transactions[Handler]):
 
     async def _take_batch(self, transaction: Transaction, arrays: Arguments) -> tuple[list[bool], str]:
         """Also returns the lock_timeout that it has replaced."""
-        taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, BATCH_LIMITS)
+        # In a savepoint, the limits would outlast the batch, and a pause would end the session of the whole test.
+        settings = BATCH_LIMITS if transaction.is_outermost else "current_setting('lock_timeout')"
+        taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, settings)
         return taken, lock_timeout
 
     async def _done(self, transaction: Transaction, lock_timeout: str = "") -> None:
@@ -146,6 +151,8 @@ def to_message(
     payload, key = (None if it is None else bytes(it) for it in (payload, key))
     if payload is None and text is not None:
         payload = text.encode()
+    elif payload is not None and text is None:
+        text = as_text(payload)
     return Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
 
 

@@ -1,6 +1,6 @@
 """Installs or upgrades the inbox (W27, W39)."""
 
-import time
+import threading
 from contextlib import nullcontext
 from importlib.resources import files
 from typing import Any
@@ -36,7 +36,7 @@ def install(database: ConnectionPool[Any] | Connection[Any], schema: str = "inbo
         try:
             return install_once(database, schema)
         except (LockNotAvailable, DeadlockDetected):
-            time.sleep(PAUSE_SECONDS)
+            threading.Event().wait(PAUSE_SECONDS)  # a test may have mocked time.sleep()
     return install_once(database, schema)
 
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from weakref import WeakValueDictionary
 
-from ._errors import DISK_FULL, READ_ONLY, CommitWaits, decision, is_invalid, is_lost, is_transient, kind_and_stack, sqlstate
+from ._errors import DISK_FULL, decision, is_invalid, is_lost, is_refusal, is_transient, kind_and_stack, sqlstate
 from ._handler import Cancelled, HandlerRunner
 from ._message import Message, Outcome, Postpone
 from ._policy import Handler
@@ -72,8 +72,7 @@ class Processor(HandlerRunner[Handler]):
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             span.fail(error)
-            is_refused = is_handled and (sqlstate(error) == READ_ONLY or isinstance(error, CommitWaits))
-            is_outage = deadline.has_passed or sqlstate(error) == DISK_FULL or is_refused
+            is_outage = deadline.has_passed or sqlstate(error) == DISK_FULL or (is_handled and is_refusal(error))
             if (is_outage and not decision(error)) or (not is_taken and is_transient(error)):  # that uses no attempt (W10)
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
             elif not (is_taken or delivery.is_polled or is_invalid(error)):

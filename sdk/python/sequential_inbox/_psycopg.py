@@ -6,8 +6,9 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Self
 
-from psycopg import AsyncConnection, Connection, OperationalError
-from psycopg.rows import tuple_row
+from psycopg import AsyncConnection, AsyncCursor, Connection, Cursor, OperationalError
+from psycopg.postgres import types
+from psycopg.rows import RowMaker
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from ._consumers import Async, Blocking
@@ -16,8 +17,10 @@ from ._drivers.psycopg import Psycopg
 from ._message import Message
 from ._policy import Isolation
 from ._proxy import ConnectionProxy
-from ._transaction import Transaction
+from ._transaction import Transaction, rollback_after_failed_commit
 from ._values import wrong_type
+
+TEXT = types["text"].oid
 
 
 # The fields of a dataclass begin with those of its last base, so these two make `pool` the first argument.
@@ -51,9 +54,10 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         block = None
         with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
             try:
-                with driver.beginning_at(isolation), db.transaction() as block:
-                    async with PsycopgTransaction(driver, deadline) as transaction:
-                        yield transaction
+                async with rollback_after_failed_commit(driver, deadline):
+                    with driver.beginning_at(isolation), db.transaction() as block:
+                        async with PsycopgTransaction(driver, deadline) as transaction:
+                            yield transaction
             except OperationalError:
                 if block is None and can_drain(self.pool, deadline):
                     self.pool.drain()
@@ -86,7 +90,11 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         async with self.pool.connection() as db:
             try:
                 with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
-                    async with db.transaction() as block, PsycopgTransaction(driver, deadline) as transaction:
+                    async with (
+                        rollback_after_failed_commit(driver, deadline),
+                        db.transaction() as block,
+                        PsycopgTransaction(driver, deadline) as transaction,
+                    ):
                         yield transaction
             except OperationalError:
                 if block is None and can_drain(self.pool, deadline):
@@ -105,6 +113,14 @@ def can_drain(pool: object, deadline: Deadline) -> bool:
     psycopg_pool can replace them all since version 3.3.
     """
     return hasattr(pool, "drain") and not deadline.has_passed
+
+
+def decoded_row(cursor: Cursor[Any] | AsyncCursor[Any]) -> RowMaker[Sequence[Any]]:
+    """A row factory. With the client encoding SQL_ASCII, psycopg sends text as UTF-8, but returns it as bytes."""
+    if cursor.connection.pgconn.parameter_status(b"client_encoding") != b"SQL_ASCII":
+        return tuple
+    texts = {index for index, it in enumerate(cursor.description or ()) if it.type_code == TEXT}
+    return lambda row: [it.decode() if index in texts and isinstance(it, bytes) else it for index, it in enumerate(row)]
 
 
 class PsycopgTransaction(Transaction):
@@ -126,8 +142,8 @@ class PsycopgTransaction(Transaction):
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         if isinstance(self.db, Connection):
-            return self.db.cursor(row_factory=tuple_row).execute(sql, values).fetchall()
-        return await (await self.db.cursor(row_factory=tuple_row).execute(sql, values)).fetchall()
+            return self.db.cursor(row_factory=decoded_row).execute(sql, values).fetchall()
+        return await (await self.db.cursor(row_factory=decoded_row).execute(sql, values)).fetchall()
 
     @asynccontextmanager
     async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:

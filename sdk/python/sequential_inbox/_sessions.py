@@ -20,7 +20,7 @@ from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation
-from ._transaction import ENDED, REVOKED, Transaction
+from ._transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
 
 T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
@@ -120,6 +120,7 @@ async def begin(
     async with AsyncExitStack() as stack:
         stack.push_async_exit(transaction.end)
         stack.enter_context(deadline.watch(transaction.driver.cut))
+        await stack.enter_async_context(rollback_after_failed_commit(transaction.driver, deadline))
         await transaction.begin_now(isolation)  # before the session's after_begin hooks, which may run statements
         transaction.loan = await stack.enter_async_context(open_session(new_session, connection))
         yield transaction

@@ -82,7 +82,7 @@ def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
                 added: dict[str, str] = {}
                 propagate.inject(added, trace.set_span_in_context(trace.get_current_span(), context.Context()))  # no baggage
                 if added and {it.lower() for it in headers}.isdisjoint(it.lower() for it in added):
-                    return {**arguments, "headers": json.dumps(headers | added)}
+                    return {**arguments, "headers": json.dumps(headers | added, ensure_ascii=False)}
     return arguments
 
 

@@ -2,12 +2,12 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, ClassVar
 
 from ._deadline import Deadline
 from ._drivers.base import Driver
-from ._errors import READ_ONLY, REFUSED_LOGIN, add_reason, sqlstate
+from ._errors import READ_ONLY, REFUSED_LOGIN, add_reason, is_lost, sqlstate
 from ._message import Message
 from ._patience import Patience, commits_of
 from ._policy import Handler, Isolation, Policy
@@ -22,6 +22,7 @@ ENDED = "the inbox's transaction or its session has ended: a handler must not co
 class Transaction(ABC):
     deadline: Deadline
     driver: Driver
+    is_outermost = True  # false for a savepoint in the transaction of a test
 
     @abstractmethod
     async def query(self, sql: str, values: Arguments) -> Sequence[Sequence[Any]]:
@@ -44,6 +45,20 @@ class Transaction(ABC):
         """Cancels the running statement and closes the connection, even while the handler is using it."""
 
 
+@asynccontextmanager
+async def rollback_after_failed_commit(driver: Driver, deadline: Deadline) -> AsyncIterator[None]:
+    """PostgreSQL needs no ROLLBACK then, so the drivers send none. Pgpool-II refuses each BEGIN until it has seen one."""
+    try:
+        yield
+    except Exception as error:
+        if deadline.is_committing() and sqlstate(error) and not is_lost(error):
+            deadline.lift()
+            deadline.expect_rollback()
+            with suppress(Exception):  # the error of the COMMIT is the one to record
+                await driver.send_rollback()
+        raise
+
+
 class Transactions(Policy[Handler], ABC):
     _style: ClassVar[Style]
 
@@ -59,7 +74,7 @@ class Transactions(Policy[Handler], ABC):
     def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
-        It has the deadline watch the connection.
+        It has the deadline watch the connection, and commits within rollback_after_failed_commit().
         """
 
     def _deadline(self) -> Deadline:
@@ -79,8 +94,8 @@ class Transactions(Policy[Handler], ABC):
                     yield transaction
                     is_trial = commits is not None and await commits.await_turn(self._style, takes_it=True)
                 except BaseException as error:
-                    failure, deadline.is_rolling_back = error, True
-                    deadline.expect_answer()
+                    failure = error
+                    deadline.expect_rollback()
                     add_reason(error)
                     if sqlstate(error) == READ_ONLY:  # a demoted primary: only a new connection finds its successor
                         await transaction.abort()

@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from dataclasses import replace
 from uuid import UUID
 
@@ -34,6 +35,13 @@ def content(message: Message) -> dict[str, object]:
 def payload_size(message: Message) -> int:
     payload = message.payload or message.payload_text or b""
     return len(_utf8(payload) if isinstance(payload, str) else payload)
+
+
+def as_text(payload: bytes) -> str | None:
+    """Returns the payload_text that a database in UTF-8 would."""
+    with suppress(UnicodeDecodeError):
+        return None if b"\0" in payload else payload.decode()
+    return None
 
 
 def readable(text: str) -> str:
@@ -83,7 +91,8 @@ def _payload(message: Message) -> dict[str, object]:
         raise wrong_type("payload_text", "a string", text)
     if data is not None and data != _utf8(text):  # a polled message has both
         raise ValueError("payload and payload_text differ: pass only one of them")
-    return {"payload": _utf8(text)} if data is not None or NOT_TEXT.search(text) else {"payload_text": text}
+    # The inbox stores the same bytes either way, but only ASCII is valid text in each encoding of a database (W14).
+    return {"payload_text": text} if data is None and text.isascii() and "\0" not in text else {"payload": _utf8(text)}
 
 
 def _bytes(name: str, value: object) -> bytes | None:
@@ -99,7 +108,7 @@ def _json(headers: object) -> str | None:
         return None
     if not isinstance(headers, dict | list):
         raise wrong_type("headers", "a dict", headers)
-    return json.dumps(_readable_json(headers), allow_nan=False)
+    return json.dumps(_readable_json(headers), allow_nan=False, ensure_ascii=False)  # SQL_ASCII refuses \u00e9
 
 
 def _readable_json(value: object) -> object:

@@ -22,7 +22,7 @@ from ._errors import log_callback
 from ._handler import Running
 from ._policy import Isolation
 from ._styles import Event, Threads
-from ._transaction import ENDED, Transaction
+from ._transaction import ENDED, Transaction, rollback_after_failed_commit
 from ._values import wrong_type
 
 __all__ = ["Consumer", "Message", "drain", "process"]
@@ -91,6 +91,9 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                 elif isolation:
                     _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
                 yield own
+                if is_outermost:  # a ROLLBACK would end the transaction of the TestCase
+                    async with rollback_after_failed_commit(own.driver, deadline):
+                        atomic.close()
         finally:
             # Django replaces a dead connection, and returns one to its pool, only at the end of a request.
             if not db.in_atomic_block and db.connection and (db.connection.closed or getattr(db, "pool", None)):
@@ -102,6 +105,8 @@ class _DjangoTransaction(Transaction):
         self.atomic, self.deadline, self.is_outermost = atomic, deadline, is_outermost
         self.db, self.driver = db, _driver(db)
         self.thread = threading.current_thread()
+        self.others = _persistent_connections()
+        self.was_shared = self.is_aborted = False
 
     async def query(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
         with self.db.cursor() as cursor:  # raises after set_rollback(True), which atomic() would obey in silence
@@ -113,7 +118,7 @@ class _DjangoTransaction(Transaction):
         earlier = len(self.db.run_on_commit)
         self.db.execute_wrappers.insert(0, self.guard)  # execute_wrapper() would remove the last one, whoever has added it
         try:
-            with nullcontext() if threading.current_thread() is self.thread else self.share_connection(), _as_a_request():
+            with nullcontext() if threading.current_thread() is self.thread else self.share_connections(), _as_a_request():
                 yield ()
         finally:
             self.db.execute_wrappers.remove(self.guard)
@@ -136,15 +141,25 @@ class _DjangoTransaction(Transaction):
             log_callback(self.deadline.consumer, message, error)
 
     @contextmanager
-    def share_connection(self) -> Iterator[None]:
-        """Each thread has its own connection, which would write outside the transaction."""
-        self.db.inc_thread_sharing()
-        connections[DEFAULT_DB_ALIAS] = self.db
+    def share_connections(self) -> Iterator[None]:
+        """Lends them to the thread of a timeout, whose own default connection would write outside the transaction.
+
+        That thread outlives the call, so it must keep no connection to the other databases either.
+        """
+        self.was_shared = True  # before the check, so that abort() either sees this or is seen
+        shared = [self.db] if self.is_aborted else [self.db, *self.others]
+        for db in shared:
+            db.inc_thread_sharing()
+            connections[db.alias] = db
         try:
             yield
         finally:
-            del connections[DEFAULT_DB_ALIAS]
-            self.db.dec_thread_sharing()
+            for db in shared:
+                if db is self.db or not self.is_aborted:  # abort() has left the others to this thread
+                    del connections[db.alias]
+                    db.dec_thread_sharing()
+            if len(connections.settings) > 1:  # each lookup is slow
+                connections.close_all()
 
     def is_intact(self) -> bool:
         return not self.db.needs_rollback and self.driver.is_intact()
@@ -153,6 +168,10 @@ class _DjangoTransaction(Transaction):
         # The old connection stays in its atomic block for ever, where Django does not reconnect. This thread gets another.
         self.atomic.pop_all()
         del connections[DEFAULT_DB_ALIAS]
+        self.is_aborted = True
+        if self.was_shared:  # the abandoned handler may go on using them
+            for db in self.others:
+                del connections[db.alias]
         if self.db.connection:
             await self.driver.disconnect()
         self.db.close()
@@ -160,6 +179,12 @@ class _DjangoTransaction(Transaction):
 
 def _driver(db: Any) -> Driver:
     return driver_class(db.Database.__name__)(db.connection)
+
+
+def _persistent_connections() -> list[BaseDatabaseWrapper]:
+    """Returns those of the other aliases that stay open between messages, unless the caller has a transaction on one."""
+    aliases = [alias for alias, it in connections.settings.items() if alias != DEFAULT_DB_ALIAS and it["CONN_MAX_AGE"] != 0]
+    return [db for alias in aliases if (db := connections[alias]).autocommit or not db.connection]
 
 
 @cache

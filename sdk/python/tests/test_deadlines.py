@@ -1,6 +1,8 @@
 """The deadlines of calls and COMMITs that may rightly wait."""
 
 import socket
+import subprocess
+import sys
 from contextlib import closing
 from typing import Any
 from unittest.mock import Mock, patch
@@ -15,7 +17,7 @@ from sequential_inbox._styles import finish
 from sqlalchemy import event
 
 from stacks import NAMES, started
-from support import NEVER, at_commit, ledger, sessions, stored, until
+from support import NEVER, PATIENCE, at_commit, ledger, sessions, stored, until
 
 
 def test_psycopg2_leaves_no_call_waiting_although_it_cannot_cancel() -> None:
@@ -89,3 +91,18 @@ def test_a_callback_after_the_trial_can_call_the_inbox() -> None:
         commits = commits_of((consumer := stack.consumer("plain", handle))._pool_key())
         commits.misses = 1
         assert (consumer.process(Message("m")), stored(), commits.misses) == ("processed", ["next"], 0)
+
+
+@mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"], ids=["threads", "gevent"])
+def test_the_watchdog_never_calls_a_mock_of_sleep(prelude: str) -> None:
+    """The mock is there before the import too. If the watchdog called it, its error would end the ticks."""
+    program = f"""if True:
+        {prelude}
+        import threading, unittest.mock
+        with unittest.mock.patch("time.sleep", side_effect=SystemExit) as sleep:
+            from sequential_inbox._deadline import TICK_SECONDS, Deadline
+            with (deadline := Deadline("plain", is_async=False)).watch(print):
+                while deadline.now < 2 * TICK_SECONDS and not sleep.called:
+                    threading.Event().wait(0.05)
+        sleep.assert_not_called()"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)

@@ -2,12 +2,14 @@
 
 import math
 import threading
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
 from django.db import Error, IntegrityError, connection, connections, models, transaction
-from pytest import LogCaptureFixture, mark, raises
+from django.db.backends.signals import connection_created
+from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox import django as inbox
 from sequential_inbox._deadline import watchdog
@@ -97,7 +99,7 @@ def test_workers_give_their_connections_back_to_the_pool() -> None:
             stop.clear()
             consumer.put(Message(id))
             consumer.work(1, stop)
-        assert ledger() == ["a", "b"]
+        assert (ledger(), consumer._pool_size()) == (["a", "b"], 1)
     finally:
         connection.close_pool()  # type: ignore[attr-defined]
         del options["pool"]
@@ -169,6 +171,50 @@ def test_a_worker_keeps_its_connection_to_a_second_database(option: str) -> None
     consumer.work(1, stop)
     assert len(set(pids)) == 1
     until(lambda: set(threading.enumerate()) <= threads)
+
+
+@fixture
+def opened() -> Iterator[list[Any]]:
+    """Keeps each new connection, so that no garbage collection closes it by chance."""
+
+    def keep(connection: Any, **_: object) -> None:
+        kept.append(connection.connection)
+
+    kept: list[Any] = []
+    connections.close_all()
+    connection_created.connect(keep)
+    yield kept
+    connection_created.disconnect(keep)
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_our_threads_leave_no_connection_open(opened: list[Any], timeout: timedelta | None) -> None:
+    """Django's test runner closes those of its own thread, and cannot drop its database while another is open."""
+
+    def handle(message: Message) -> None:
+        session_of("unchecked")
+        if message.id == "stored":
+            stop.set()
+
+    consumer, stop = inbox.Consumer("plain", handle, concurrency=2, timeout=timeout), threading.Event()
+    assert [consumer.process(Message("m")), *consumer.process_batch(messages())] == ["processed"] * 5
+    consumer.put(Message("stored"))
+    connections.close_all()
+    assert len(opened) > 2 and all(it.closed for it in opened)
+    consumer.work(2, stop)
+    until(lambda: all(it.closed for it in opened))
+
+
+def test_an_abandoned_handler_has_its_second_database_to_itself(opened: list[Any]) -> None:
+    def handle(message: Message) -> None:
+        release.wait()
+        pids.append(session_of("unchecked"))
+
+    pids, release = [session_of("unchecked")], threading.Event()
+    assert inbox.Consumer("plain", handle, timeout=TIMEOUT).process(Message("m")) == "retry"
+    release.set()
+    until(lambda: opened[0].closed)
+    assert pids[0] == pids[1] != session_of("unchecked")
 
 
 def test_a_connection_that_the_caller_has_opened_stays_open() -> None:

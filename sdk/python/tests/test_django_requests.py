@@ -16,7 +16,7 @@ from sequential_inbox import Message
 from sequential_inbox.django import Consumer
 
 import stacks  # noqa: F401 # it configures Django
-from support import PATIENCE, fail_once, ledger, stored
+from support import PATIENCE, fail_once, ledger, messages, stored
 
 together = threading.Barrier(4)
 
@@ -118,3 +118,16 @@ def test_a_test_case_gets_the_callbacks_and_hears_of_what_it_cannot_have(caplog:
 
     run(Case)
     assert caplog.text.count("the test's isolation level") == 1
+
+
+def test_batches_stay_in_a_test_case_and_leave_its_settings_alone() -> None:
+    class Case(test.TestCase):
+        def test_batches(self) -> None:
+            settings = "SELECT setting FROM pg_settings WHERE name LIKE %s ORDER BY name", "%timeout"
+            before = sql(*settings)
+            for outcome in "processed", "not_taken":
+                batches = Consumer("plain", consumer.handle, batch_size=4, concurrency=2)
+                assert (batches.process_batch(messages()), sql(*settings)) == ([outcome] * 4, before)
+            assert sql("SELECT message_id FROM ledger ORDER BY entry") == list("abcd")
+
+    run(Case)

@@ -1,6 +1,7 @@
 """Counts the round trips of each driver, on a relay between it and the server."""
 
 import os
+import re
 import socket
 import threading
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ class Relay:
     def __init__(self, listener: socket.socket) -> None:
         self.listener, self.server = listener, (observer().info.host, observer().info.port)
         self.trips, self.has_answer, self.swallows_begin = 0, True, False
+        self.commands: list[bytes] = []
 
     def accept(self) -> None:
         with suppress(OSError):
@@ -38,6 +40,8 @@ class Relay:
             while data := source.recv(65_536):
                 self.trips += is_request and self.has_answer
                 self.has_answer = not is_request
+                if is_request:
+                    self.commands += re.findall(b"(BEGIN|COMMIT|ROLLBACK);?\0", data)
                 if self.swallows_begin and b"BEGIN" in data:
                     self.swallows_begin = False
                 else:
@@ -72,7 +76,8 @@ def test_process_needs_five(relay: Relay, name: str) -> None:
 
 
 @mark.parametrize("name", NAMES)
-def test_a_commit_that_fails_is_a_failure(name: str) -> None:
+def test_a_commit_that_fails_is_a_failure(relay: Relay, name: str) -> None:
+    """Without the ROLLBACK, Pgpool-II would refuse the BEGIN for recording it."""
     execute("ALTER TABLE ledger ADD CONSTRAINT once UNIQUE (message_id) INITIALLY DEFERRED")
     try:
         with started(name) as stack:
@@ -80,6 +85,7 @@ def test_a_commit_that_fails_is_a_failure(name: str) -> None:
     finally:
         execute("ALTER TABLE ledger DROP CONSTRAINT once")
     assert (outcomes, ledger()) == (["processed", "retry"], ["m"]) and "once" in last_error()
+    assert relay.commands[-5:] == [b"BEGIN", b"COMMIT", b"ROLLBACK", b"BEGIN", b"COMMIT"]
 
 
 @mark.parametrize("name", NAMES)

@@ -27,6 +27,9 @@ class Asyncpg:
         finally:
             self.adapter.isolation_level = own
 
+    async def send_rollback(self) -> None:
+        await self.db.execute("ROLLBACK")
+
     def in_transaction(self) -> bool:
         return not self.db.is_closed() and bool(self.db.is_in_transaction())
 

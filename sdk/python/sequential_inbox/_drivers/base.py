@@ -22,6 +22,9 @@ class Driver(Protocol):
         If the connection is dead, that statement fails too, and with an error that the ORM has seen.
         """
 
+    async def send_rollback(self) -> None:
+        """Sends a ROLLBACK and no BEGIN, although the driver knows of no transaction."""
+
     def in_transaction(self) -> bool:
         """That includes a failed transaction, which a rollback to a savepoint can still rescue."""
 

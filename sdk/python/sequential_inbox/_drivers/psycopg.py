@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from typing import Any
 
 from psycopg import AsyncConnection, Connection, Error
+from psycopg.abc import PQGen
 from psycopg.pq import PollingStatus, TransactionStatus
 from psycopg.pq.abc import PGcancelConn
 
@@ -39,12 +40,18 @@ class Psycopg:
 
     async def begin(self, isolation: Isolation | None) -> None:
         with suppress(Error), self.beginning_at(isolation):
-            if isinstance(self.db, Connection):
-                with self.db.lock:
-                    self.db.wait(self.db._start_query())
-            else:
-                async with self.db.lock:
-                    await self.db.wait(self.db._start_query())
+            await self.run(self.db._start_query())
+
+    async def send_rollback(self) -> None:
+        await self.run(self.db._exec_command(b"ROLLBACK"))
+
+    async def run(self, operation: PQGen[object]) -> None:
+        if isinstance(self.db, Connection):
+            with self.db.lock:
+                self.db.wait(operation)
+        else:
+            async with self.db.lock:
+                await self.db.wait(operation)
 
     def in_transaction(self) -> bool:
         return self.db.pgconn.transaction_status not in NO_TRANSACTION

@@ -24,6 +24,14 @@ class Psycopg2:
             with suppress(Error), self.db.cursor() as cursor:
                 cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
 
+    async def send_rollback(self) -> None:
+        own, self.db.autocommit = self.db.autocommit, True
+        try:
+            with self.db.cursor() as cursor:
+                cursor.execute("ROLLBACK")
+        finally:
+            self.db.autocommit = own
+
     def in_transaction(self) -> bool:
         return self.db.status == extensions.STATUS_BEGIN and self.db.info.transaction_status not in NO_TRANSACTION
 
