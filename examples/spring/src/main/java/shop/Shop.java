@@ -1,5 +1,6 @@
 package shop;
 
+import java.sql.Connection;
 import org.springframework.boot.SpringApplication;
 import org.springframework.boot.autoconfigure.SpringBootApplication;
 import org.springframework.jdbc.core.JdbcTemplate;
@@ -22,6 +23,12 @@ public class Shop {
     /** Deletes expired claims. The extension has a background worker for that, but inbox.sql has none. */
     @Scheduled(initialDelayString = "1m", fixedDelayString = "1m")
     void keepHouse() {
-        jdbc.execute("CALL inbox.inbox_run_housekeeping()");
+        jdbc.execute((Connection connection) -> {
+            // The call works for about 50 seconds at most. Without a timeout, it could hang for ever after a failover.
+            connection.setNetworkTimeout(Runnable::run, 120_000);
+            try (var statement = connection.createStatement()) {
+                return statement.execute("CALL inbox.inbox_run_housekeeping()");
+            }
+        });
     }
 }

@@ -5,13 +5,15 @@ final class BatchSize {
     /** A smaller batch costs more than its messages cost one by one. */
     static final int SMALLEST = 4;
 
-    private static final long FAST_MILLIS = 50;
+    private static final long FAST_SINGLE_MILLIS = 50;
+    private static final long FAST_BATCH_MILLIS = 150;
     private static final long SLOW_MILLIS = 200;
 
     private final int most;
     private double size;
     /** How often the size has fallen below the smallest since a batch has succeeded. */
     private int falls;
+    private long epoch;
 
     private BatchSize(double start, Options options) {
         most = options.batchSize();
@@ -32,22 +34,27 @@ final class BatchSize {
         return size < SMALLEST ? 1 : (int) size;
     }
 
+    /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch change nothing. */
+    synchronized long epoch() {
+        return epoch;
+    }
+
     synchronized boolean keepsFalling() {
         return falls >= 3;
     }
 
-    synchronized void afterBatch(int count, long millis) {
+    synchronized void afterBatch(long beganIn, int count, long millis) {
         falls = 0;
-        set(millis <= FAST_MILLIS && count >= (int) size ? size + 1 : fitting(count, millis));
+        if (beganIn == epoch) set(millis <= FAST_BATCH_MILLIS && count >= (int) size ? size + 1 : fitting(count, millis));
     }
 
-    synchronized void afterFailure(int count, long millis) {
-        set(0.7 * fitting(count, millis));
+    synchronized void afterFailure(long beganIn, int count, long millis) {
+        if (beganIn == epoch) set(0.7 * fitting(count, millis));
     }
 
     synchronized void afterSingle(long millis) {
         var step = Math.max(0.0001, Math.scalb(0.01, -Math.max(0, falls - 1)));
-        if (size < SMALLEST && millis <= FAST_MILLIS) set(size + step);
+        if (size < SMALLEST && millis <= FAST_SINGLE_MILLIS) set(size + step);
     }
 
     private double fitting(int count, long millis) {
@@ -57,6 +64,7 @@ final class BatchSize {
     /** Without the rounding, ten steps from 3.9 would end just below 4. */
     private void set(double wanted) {
         if (size >= SMALLEST && wanted < SMALLEST) falls++;
+        if (wanted < size) epoch++;
         size = Math.max(1, Math.min(Math.round(wanted * 1e6) / 1e6, most));
     }
 }

@@ -22,6 +22,9 @@ import sequentialinbox.Inbox.Message;
  * <p>The driver sends BEGIN together with the first statement, so a wait for a lock looks like a silent connection. A call
  * that may wait spends a round trip to tell them apart. A take and a put first try without it, and are cancelled well
  * before the deadline. Their caller then repeats them with {@code mayWait}, and the connection stays open.
+ *
+ * <p>A large call always spends that round trip. The deadline covers only reads, so a write to a vanished server would
+ * block once the socket's send buffer is full, until TCP gives up.
  */
 record Calls(Database database, String consumer, Inbox.Policy policy, Options options, Patience forCalls, Patience forPolls) {
     /**
@@ -33,6 +36,8 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
 
     private static final String CANCELLED = "57014";
     private static final int FIRST_TRY_SECONDS = 5;
+    /** Linux's initial send buffer. */
+    private static final int LARGE_BYTES = 16 * 1024;
     private static final RowMapper<String> TEXT = (row, number) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
     /** No standby needs a lease (W18). */
@@ -51,6 +56,10 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return Errors.hasSqlstate(error, CANCELLED) && Time.since(startedAt) >= FIRST_TRY_SECONDS * 1000L;
     }
 
+    static boolean isLarge(List<Delivery> deliveries) {
+        return deliveries.stream().mapToLong(Delivery::size).sum() > LARGE_BYTES;
+    }
+
     Taken take(Session session, Delivery delivery, boolean mayWait) {
         if (mayWait) allowWaiting(session, setIsolation());
         var call = call("inbox_take", delivery, "");
@@ -62,6 +71,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
 
     /** Batches that write the same rows deadlock, so one fails instead of waiting (W36). CASE sets the limit first. */
     Taken takeBatch(List<Delivery> deliveries) {
+        if (isLarge(deliveries)) ping(setIsolation());
         var sql = setIsolation() + "SELECT CASE WHEN set_config('lock_timeout', '20ms', true) IS NOT NULL THEN "
             + database.qualified("inbox_take_batch")
             + "(?, ?::text[], ?::text[], ?::bytea[], ?::text[], ?::bigint[], ?::bytea[], ?::jsonb[]) END, "
@@ -171,8 +181,12 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
     }
 
     private void allowWaiting(Session session, String prelude) {
-        database.jdbc().execute(prelude + "SELECT");
+        ping(prelude);
         session.allow(forCalls.start(policy.lease()));
+    }
+
+    private void ping(String prelude) {
+        database.jdbc().execute(prelude + "SELECT");
     }
 
     private record Call(String sql, Object[] values) {}

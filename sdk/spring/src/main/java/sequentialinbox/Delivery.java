@@ -1,5 +1,7 @@
 package sequentialinbox;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
+
 import sequentialinbox.Inbox.Message;
 
 /**
@@ -22,6 +24,20 @@ record Delivery(Message message, boolean isPolled, boolean isAlone) {
         var m = message;
         return new Message(m.id(), m.context(), m.payload() == null ? null : m.payload().clone(), m.type(), m.position(),
             m.key() == null ? null : m.key().clone(), m.headers(), m.attempts());
+    }
+
+    /** How many bytes of it a call sends. */
+    long size() {
+        var identity = size(message.id()) + size(message.context()) + size(message.type());
+        return isPolled ? identity : identity + size(message.payload()) + size(message.key()) + size(message.headers());
+    }
+
+    private static long size(String text) {
+        return text == null ? 0 : text.getBytes(UTF_8).length;
+    }
+
+    private static long size(byte[] bytes) {
+        return bytes == null ? 0 : bytes.length;
     }
 
     boolean isInContextOf(Delivery other) {

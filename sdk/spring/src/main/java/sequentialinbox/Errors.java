@@ -80,7 +80,12 @@ final class Errors {
 
     /** For the error of one of our own calls. */
     static boolean isOutage(Throwable error) {
-        return isUnreachable(error) || isLostConnection(error) || hasSqlstate(error, READ_ONLY, DISK_FULL)
+        return isUnreachable(error) || isLostConnection(error) || isRefused(error);
+    }
+
+    /** Whether one of our own calls has found the database read-only, short of resources, or waiting for its standby. */
+    static boolean isRefused(Throwable error) {
+        return sqlstate(error).filter(it -> it.equals(READ_ONLY) || it.startsWith("53")).isPresent()
             || error instanceof CommitTurns.CommitWaits;
     }
 

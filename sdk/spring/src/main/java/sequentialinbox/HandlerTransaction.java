@@ -139,8 +139,8 @@ final class HandlerTransaction implements TransactionSynchronization {
         var isCommitted = commit != null && commit.hasSucceeded();
         if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
         var isOurCall = commit != null && commit.isFinishing();
-        var isRefused = error instanceof CommitTurns.CommitWaits || Errors.hasSqlstate(error, Errors.READ_ONLY);
-        var isOutage = Errors.hasSqlstate(error, Errors.DISK_FULL) || (isOurCall && (isRefused || Errors.isSilence(error)));
+        var isOutage = Errors.hasSqlstate(error, Errors.DISK_FULL)
+            || (isOurCall && (Errors.isRefused(error) || Errors.isSilence(error)));
         return new Result(taken.flags(), isCommitted, error, culprit, isOutage);
     }
 

@@ -62,8 +62,9 @@ final class Processor {
 
     private Outcome process(Delivery delivery, Span span, Owner owner) {
         var startedAt = Time.now();
-        var result = transact(List.of(delivery), List.of(span), owner, false);
-        if (result.taken().isEmpty() && Calls.hasUsedUpFirstTry(result.error(), startedAt)) {
+        var mayWait = Calls.isLarge(List.of(delivery));
+        var result = transact(List.of(delivery), List.of(span), owner, mayWait);
+        if (!mayWait && result.taken().isEmpty() && Calls.hasUsedUpFirstTry(result.error(), startedAt)) {
             result = transact(List.of(delivery), List.of(span), owner, true);
         }
         var isTaken = result.taken().contains(true);
@@ -120,7 +121,7 @@ final class Processor {
     /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */
     void put(Delivery delivery) {
         var startedAt = Time.now();
-        var mayWait = false;
+        var mayWait = Calls.isLarge(List.of(delivery));
         var readOnly = 0;
         for (int repeats = 0; ; repeats++) {
             try {

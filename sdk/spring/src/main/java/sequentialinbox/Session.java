@@ -170,8 +170,22 @@ final class Session implements TransactionSynchronization {
         if (willCommit && status != STATUS_COMMITTED && driver.getQueryExecutor().isClosed()) {
             var silence = Time.now() >= timesOutAt ? new SocketTimeoutException() : null;
             lostCommit = new SQLException("the connection was lost while committing", "08006", silence);
+        } else if (isCommitting && status != STATUS_COMMITTED) {
+            rollBackFailedCommit();
         }
         setTimeout(null, usualMillis); // not every pool does that
         isOurs = false;
+    }
+
+    /** Pgpool-II refuses the next BEGIN until it has seen a ROLLBACK. The driver's rollback() would send none by now. */
+    private void rollBackFailedCommit() {
+        try {
+            if (connection.isClosed()) return; // JPA may have released it, and its next user may have begun a transaction
+            setTimeout(DEADLINE, usualMillis);
+            driver.execSQLUpdate("ROLLBACK");
+        } catch (SQLException error) {
+            log.debug("cannot roll back after a failed COMMIT", error);
+            close();
+        }
     }
 }

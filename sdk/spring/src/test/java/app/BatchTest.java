@@ -67,6 +67,17 @@ class BatchTest extends WithApplication {
         awaitBatch(next::putInTransaction);
     }
 
+    /** A transactional test is such a caller. */
+    @Test
+    void aBatchsSettingsDoNotReachTheCallersTransaction() {
+        var settings = "SELECT current_setting('lock_timeout') || current_setting('idle_in_transaction_session_timeout')";
+        var usual = jdbc.queryForObject(settings, String.class);
+        assertEquals(usual, app.getBean(Inbox.Transactions.class).run(() -> {
+            countTransactionsOfFour(it -> it, message -> {});
+            return jdbc.queryForObject(settings, String.class);
+        }));
+    }
+
     /** Only the server can end this wait, in which the second handler has a connection of its own. */
     @Test
     void aHandlerDoesNotWaitForEverForALockOfItsBatch() throws InterruptedException {

@@ -1,5 +1,6 @@
 package app;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static sequentialinbox.Inbox.Outcome.PROCESSED;
@@ -13,8 +14,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.factory.annotation.Qualifier;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.context.annotation.Bean;
@@ -30,6 +34,7 @@ import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import sequentialinbox.Inbox;
+import sequentialinbox.Inbox.Message;
 
 /** Data sources other than Spring Boot's pool. */
 class DataSourceTest extends WithApplication {
@@ -183,6 +188,76 @@ class DataSourceTest extends WithApplication {
             consumer.put(message("stored"));
             assertEquals(List.of(100_000, 100_000, 100_000), seen);
             assertEquals(70_000, flushTimeout.get());
+        }
+    }
+
+    /** Pgpool-II needs that ROLLBACK. PostgreSQL answers it with a warning. */
+    @Test
+    void aFailedCommitIsRolledBack() throws SQLException {
+        jdbc.execute("CREATE TABLE twice (n integer UNIQUE INITIALLY DEFERRED)");
+        try (Connection connection = database.dataSource().getConnection()) {
+            var source = new SingleConnectionDataSource(connection, true);
+            var consumer = inboxOn(source).consumer("deferred", message ->
+                new JdbcTemplate(source).update("INSERT INTO twice VALUES (1), (1)"));
+            assertEquals(Inbox.Outcome.RETRY, consumer.process(message("a")));
+            assertEquals("25P01", connection.getWarnings().getSQLState());
+        }
+    }
+
+    /** A write of this size would fill the send buffer, and block without any deadline. */
+    @ParameterizedTest
+    @CsvSource({"put, 1", "process, 1", "batch, 4"})
+    void aLargeCallSurvivesAVanishedServer(String call, int count) throws Exception {
+        try (var source = new FailoverSource(database.dataSource())) {
+            var consumer = inboxOn(source).consumer(call, message -> book(message.id())).withBatchSize(4);
+            var large = IntStream.range(0, count).mapToObj(it -> new Message("m" + it, null, new byte[300_000])).toList();
+            source.silenceNextConnection();
+            if (call.equals("put")) {
+                consumer.put(large.get(0));
+            } else {
+                consumer.processBatch(large);
+            }
+            assertEquals(1, countLog("has not answered before the deadline"));
+            await(() -> {
+                consumer.drain();
+                return jdbc.queryForObject("SELECT count(*) FROM ledger", Integer.class) == count;
+            });
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"inbox_take, POSTPONED", "inbox_done, POSTPONED", "handler, RETRY"})
+    void aLackOfMemoryUsesAnAttemptOnlyInTheHandler(String call, Inbox.Outcome outcome) throws SQLException {
+        try (Connection connection = database.dataSource().getConnection()) {
+            var lacking = (Connection) Proxy.newProxyInstance(
+                getClass().getClassLoader(), new Class<?>[] {Connection.class}, (proxy, method, arguments) -> {
+                    if (method.getName().equals("prepareStatement") && arguments[0].toString().contains(call)) {
+                        connection.createStatement().execute("DO 'BEGIN RAISE out_of_memory; END'");
+                    }
+                    return method.invoke(connection, arguments);
+                });
+            var source = new SingleConnectionDataSource(lacking, true);
+            var consumer = inboxOn(source).consumer(call, message -> new JdbcTemplate(source).queryForList("SELECT ? AS handler", 1));
+            assertEquals(outcome, consumer.process(message("a")));
+        }
+    }
+
+    @ParameterizedTest
+    @CsvSource({"SQL_ASCII", "WIN1252"})
+    void aRetryHasItsPayloadInAnotherEncoding(String encoding) {
+        var encoded = TestDatabase.create(encoding);
+        try {
+            var other = inboxOn(encoded.dataSource());
+            other.install();
+            var consumer = other.consumer("encoded", AT_ONCE, message -> {
+                if (message.attempts() == 0) throw new IllegalStateException("no 🙂");
+                book(message.id() + new String(message.payload(), UTF_8));
+            });
+            assertEquals(Inbox.Outcome.RETRY, consumer.process(new Message("é", null, "🙂".getBytes(UTF_8))));
+            consumer.drain();
+            assertEquals(List.of("é🙂"), takeLedger());
+        } finally {
+            encoded.drop();
         }
     }
 
