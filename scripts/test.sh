@@ -21,7 +21,11 @@ conformance() { cargo_test "${core_crates[@]}" --test conformance -- --test-thre
 
 debug_extension() { run "building the extension for debugging" scripts/install-extension.sh dev; }
 release_extension() { run "building the extension for release" scripts/install-extension.sh release; }
-compile_core() { run "compiling the tests" cargo test "${core_crates[@]}" --no-run --tests --test conformance; }
+
+compile_core() {
+    run "compiling the tests" cargo test "${core_crates[@]}" --no-run
+    run "compiling the conformance suite" cargo test "${core_crates[@]}" --no-run --test conformance
+}
 
 compile_all() {
     compile_core

@@ -58,7 +58,7 @@ for edition in "${editions[@]}"; do
         SELECT format('%s{%s}', name, (SELECT string_agg(format('%s=%s', key, value), ',' ORDER BY key) FROM jsonb_each(labels)))
         FROM inbox_metrics()")
     [ -n "$expected" ] || fail "the $edition edition has no metrics"
-    missing=$(comm -23 <(sort <<<"$expected") <(scrape "$edition" | sort))
-    [ -z "$missing" ] || fail "$file does not export: $missing"
+    unexported=$(comm -23 <(sort <<<"$expected") <(scrape "$edition" | sort))
+    [ -z "$unexported" ] || fail "$file does not export: $unexported"
     say "$file: postgres_exporter serves all $(wc -l <<<"$expected") series of the $edition edition"
 done

@@ -58,7 +58,7 @@ fn a_broken_guarantee_is_found() {
 fn the_ordinary_path_has_the_results_of_the_general_path() {
     let folder = tempfile::tempdir().unwrap();
     let general = folder.path().join("general.sql");
-    let turn_off = include_str!("../../support/general_path.sql");
+    let turn_off = include_str!("../../../support/general_path.sql");
     fs::write(&general, fs::read_to_string(INBOX_SQL).unwrap() + turn_off).unwrap();
 
     let summary = run(1..41, INBOX_SQL.into(), Some(Installation::File(general)));
@@ -103,7 +103,7 @@ fn every_function_is_called() {
     let inbox = fs::read_to_string(INBOX_SQL)
         .unwrap()
         .replace("PROCEDURE", "FUNCTION");
-    let called = String::from_iter(statements()) + include_str!("../src/setup.sql");
+    let called = String::from_iter(statements()) + include_str!("../../src/setup.sql");
     let functions = inbox
         .split("CREATE OR REPLACE FUNCTION @extschema@.")
         .filter_map(|text| text.split('(').next())
