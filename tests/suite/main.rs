@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod compiled_take;
+mod cost;
 mod editions;
 mod guard;
 mod layers;
