@@ -181,11 +181,12 @@ class Driver(ABC):
         return None
 
     async def effect(self, db: Any, name: str, it: Message) -> Any:
-        return await self.query(db, EFFECT, {
+        fault = await self.query(db, EFFECT, {
             "consumer": name, "id": it.id, "context": it.context, "type": it.type, "position": it.position,
             "payload": it.payload if it.payload_text is None else it.payload_text.encode(),
             "headers": None if it.headers is None else json.dumps(it.headers), "key": it.message_key, "attempts": it.attempts,
         })
+        return fault.decode() if isinstance(fault, bytes) else fault  # psycopg decodes no text in SQL_ASCII
 
     async def handle(self, name: str, db: Any, it: Message) -> object:
         earlier, self.kept, releases = self.kept, db, self.releases

@@ -36,7 +36,8 @@ class SessionDriver(Driver):
 class SqlalchemySyncDriver(SessionDriver, BlockingDriver):
     def __init__(self) -> None:
         super().__init__()
-        self.engine = create_engine("postgresql+psycopg://", pool_size=10, max_overflow=0)
+        # Without the client_encoding, SQLAlchemy cannot connect to a database in SQL_ASCII.
+        self.engine = create_engine("postgresql+psycopg://", pool_size=10, max_overflow=0, client_encoding="utf8")
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.engine, name, handle, **options)
