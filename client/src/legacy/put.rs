@@ -10,9 +10,7 @@ use crate::{
     inbox::{delivery::BATCH_LIMIT, protocol::put_all},
     message::Message,
     processing::{
-        outcome::Outcome,
-        put::{keep_invalid, may_be_invalid},
-        transaction::store,
+        failure::may_be_invalid, outcome::Outcome, put::keep_invalid, transaction::store,
     },
 };
 

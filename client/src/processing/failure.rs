@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::error::Elapsed;
 
-use super::{outcome::Outcome, policy::Policy, put::may_be_invalid, transaction::store};
+use super::{outcome::Outcome, policy::Policy, transaction::store};
 use crate::{
     driver::Driver,
     error::{Error, HandlerError, with_causes},
@@ -153,6 +153,13 @@ impl Failure {
 /// Returns whether one of the inbox's calls has met an outage, a timeout or a conflict.
 fn is_passing(error: &Error) -> bool {
     error.is_outage() || error.is_conflict() || matches!(error.sqlstate(), Some("55P03" | "57014"))
+}
+
+/// A wrong configuration raises these errors too. `inbox_record_failure` tells the two apart.
+pub(crate) fn may_be_invalid(error: &Error) -> bool {
+    error
+        .sqlstate()
+        .is_some_and(|it| it.starts_with("22") || it == "42704")
 }
 
 /// Returns whether a take's error is raised instead of recorded. It may never pass, and the broker's lag shows that (W10).

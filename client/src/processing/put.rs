@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     connection::{Connected, Slot},
-    failure::Failure,
+    failure::{Failure, may_be_invalid},
     outcome::Outcome,
     policy::Policy,
     telemetry::log_failure,
@@ -60,13 +60,6 @@ async fn put_on<D: Driver>(
             .map(drop),
         result => result.map(drop),
     }
-}
-
-/// A wrong configuration raises these errors too. `inbox_record_failure` tells the two apart.
-pub(crate) fn may_be_invalid(error: &Error) -> bool {
-    error
-        .sqlstate()
-        .is_some_and(|it| it.starts_with("22") || it == "42704")
 }
 
 /// Makes a dead letter of a message that `inbox_put` has refused, because no redelivery can help.
