@@ -33,6 +33,7 @@ use crate::{
 };
 pub use crate::{driver::Isolation, processing::outcome::Outcome};
 
+mod concurrency;
 mod handler;
 mod pool;
 
@@ -94,6 +95,7 @@ impl<P: Pool> Inbox<P> {
             handler: Arc::new(WithState(handler, state)),
             runner: Arc::default(),
             size: BatchSize::for_reader(1).into(),
+            concurrency: 1,
             activities: Activities::default(),
         }
     }
@@ -115,6 +117,7 @@ pub struct Consumer<P: Pool> {
     handler: SharedHandler<P>,
     runner: Arc<Runner>,
     size: Arc<BatchSize>,
+    concurrency: usize,
     activities: Activities,
 }
 
@@ -139,35 +142,28 @@ impl<P: Pool> Consumer<P> {
     }
 
     /// Returns what [`process`](Self::process) would for each message in turn, but up to
-    /// [`batch_size`](Self::batch_size) of them share a transaction. Acknowledge all after `Ok`.
+    /// [`batch_size`](Self::batch_size) of them share a transaction, and up to
+    /// [`concurrency`](Self::concurrency) contexts run at once. Acknowledge all after `Ok`.
     ///
     /// # Errors
     ///
     /// Repeat all of them. Those that were processed are duplicates then.
     pub async fn process_batch(&self, messages: &[Message<'_>]) -> Result<Vec<Outcome>, Error> {
-        let connect = || connect(&self.pool);
-        let (mut jobs, mut outcomes) = (
-            Vec::from_iter(messages.iter().map(|it| self.job(it))),
-            Vec::new(),
-        );
-        let mut processor = self.processor(&connect);
-        while outcomes.len() < jobs.len() {
-            let end = jobs.len().min(outcomes.len() + self.policy.batch_size);
-            outcomes.extend(
-                processor
-                    .process_next(&mut jobs[outcomes.len()..end])
-                    .await?,
-            );
+        let mut jobs = Vec::from_iter(messages.iter().map(|it| self.job(it)));
+        let not_taken = |all: &[Outcome]| all.iter().filter(|&&it| it == Outcome::NotTaken).count();
+        if self.concurrency > 1 {
+            let outcomes = concurrency::process(self, jobs).await?;
+            self.activities
+                .after_concurrent_delivery(not_taken(&outcomes))
+                .await;
+            return Ok(outcomes);
         }
-        drop(processor);
-        self.activities
-            .after_delivery(
-                outcomes
-                    .iter()
-                    .filter(|&&it| it == Outcome::NotTaken)
-                    .count(),
-            )
-            .await;
+        let connect = || connect(&self.pool);
+        let outcomes = self
+            .processor(&connect)
+            .process_all(&mut jobs, || false)
+            .await?;
+        self.activities.after_delivery(not_taken(&outcomes)).await;
         Ok(outcomes)
     }
 
@@ -373,6 +369,19 @@ impl<P: Pool> Consumer<P> {
         self
     }
 
+    /// Sets how many contexts one call of [`process_batch`](Self::process_batch) handles at once, each in a task
+    /// with its own connection. Raise it if the consumer mostly waits for the database or for its handler. The
+    /// default is 1, and 0 counts as 1.
+    ///
+    /// The messages of a context stay in order, whereas those without one run in any order. Handlers keep the
+    /// caller's span, but not its task-local values. Give the pool a connection for each context and each worker,
+    /// and one more. With a smaller pool, fewer contexts run at once.
+    #[must_use]
+    pub fn concurrency(mut self, contexts: usize) -> Self {
+        self.concurrency = contexts.max(1);
+        self
+    }
+
     /// Sets the longest wait between two polls. Lengthen it to let a serverless database sleep. The default
     /// is one second.
     #[must_use]
@@ -402,6 +411,7 @@ impl<P: Pool> fmt::Debug for Consumer<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Consumer")
             .field("policy", &self.policy)
+            .field("concurrency", &self.concurrency)
             .finish_non_exhaustive()
     }
 }

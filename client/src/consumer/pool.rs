@@ -36,6 +36,10 @@ pub trait Pool: Clone + Send + Sync + 'static {
 
     #[doc(hidden)]
     fn has_idle(&self) -> bool;
+
+    /// The most connections that it opens.
+    #[doc(hidden)]
+    fn capacity(&self) -> usize;
 }
 
 /// A pool may test an idle connection first, and that one may be silent. Otherwise the pool's own limit applies.
@@ -67,6 +71,10 @@ mod for_sqlx {
         fn has_idle(&self) -> bool {
             self.num_idle() > 0
         }
+
+        fn capacity(&self) -> usize {
+            self.options().get_max_connections() as usize
+        }
     }
 
     impl Pooled<PgConnection> for PoolConnection<Postgres> {
@@ -97,6 +105,10 @@ mod for_deadpool {
 
         fn has_idle(&self) -> bool {
             self.status().available > 0
+        }
+
+        fn capacity(&self) -> usize {
+            self.status().max_size
         }
     }
 
@@ -130,6 +142,10 @@ mod for_bb8 {
 
         fn has_idle(&self) -> bool {
             self.state().idle_connections > 0
+        }
+
+        fn capacity(&self) -> usize {
+            self.config().max_size as usize
         }
     }
 

@@ -7,8 +7,11 @@ use crate::lock::lock;
 /// A batch costs the server more than a single take, and only pays off from this size.
 pub(crate) const SMALLEST_BATCH: usize = 4;
 
-/// Batches grow while they take no longer than this.
-const FAST: Duration = Duration::from_millis(50);
+/// Single messages that take no longer than this lead to batches.
+const FAST_MESSAGE: Duration = Duration::from_millis(50);
+
+/// Batches grow while they take no longer than this. With 50 ms, 16 at once stayed at 4 to 7 messages.
+const FAST_BATCH: Duration = Duration::from_millis(150);
 
 /// A batch that takes longer than this shrinks to what would have fitted.
 const SLOW: Duration = Duration::from_millis(200);
@@ -24,10 +27,16 @@ const FALLS_TO_WARN: i32 = 3;
 #[derive(Debug)]
 pub(crate) struct BatchSize(Mutex<State>);
 
+/// The time between two reductions of the size. One stall hits all running batches, so a batch changes the size
+/// only in the window in which it began.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Window(u64);
+
 #[derive(Debug)]
 struct State {
     current: f64,
     most: f64,
+    window: Window,
     /// How often it has fallen below [`SMALLEST_BATCH`] since a batch has succeeded.
     falls: i32,
     has_warned: bool,
@@ -48,6 +57,7 @@ impl BatchSize {
         Self(Mutex::new(State {
             current: most.min(start),
             most,
+            window: Window(0),
             falls: 0,
             has_warned: false,
         }))
@@ -58,26 +68,41 @@ impl BatchSize {
         lock(&self.0).get()
     }
 
+    pub(crate) fn window(&self) -> Window {
+        lock(&self.0).window
+    }
+
     pub(crate) fn after_single(&self, took: Duration) {
         let mut size = lock(&self.0);
-        if size.get() == 1 && took <= FAST {
+        if size.get() == 1 && took <= FAST_MESSAGE {
             let step = STEP / 2_f64.powi(size.falls.max(1) - 1);
             let next = size.current + step.max(SMALLEST_STEP);
             size.set(next);
         }
     }
 
-    pub(crate) fn after_batch(&self, messages: usize, took: Duration) {
+    pub(crate) fn after_batch(&self, window: Window, messages: usize, took: Duration) {
         let mut size = lock(&self.0);
         size.falls = 0;
-        let has_room = took <= FAST && messages >= size.get();
+        if window != size.window {
+            return;
+        }
+        let has_room = took <= FAST_BATCH && messages >= size.get();
         let next = size.fitting(messages, took) + f64::from(has_room);
         size.set(next);
     }
 
     /// Takes the number of messages that the batch has reached. Returns `true` once, when batches keep failing.
-    pub(crate) fn after_failed_batch(&self, messages: usize, took: Duration) -> bool {
+    pub(crate) fn after_failed_batch(
+        &self,
+        window: Window,
+        messages: usize,
+        took: Duration,
+    ) -> bool {
         let mut size = lock(&self.0);
+        if window != size.window {
+            return false;
+        }
         let next = size.fitting(messages, took) * 0.7;
         size.set(next);
         let must_warn = size.falls >= FALLS_TO_WARN && !size.has_warned;
@@ -104,6 +129,7 @@ impl State {
 
     fn set(&mut self, size: f64) {
         let had_batches = self.get() > 1;
+        self.window.0 += u64::from(size < self.current);
         self.current = size.min(self.most).max(1.0);
         self.falls = self
             .falls
@@ -120,7 +146,7 @@ mod tests {
         for _ in 0..batches {
             match size.get() {
                 1 => size.after_single(Duration::from_millis(milliseconds)),
-                full => size.after_batch(full, Duration::from_millis(milliseconds)),
+                full => size.after_batch(size.window(), full, Duration::from_millis(milliseconds)),
             }
         }
         size.get()
@@ -132,20 +158,19 @@ mod tests {
         assert_eq!(after(size, 100, 51), 1);
         assert_eq!(after(size, 9, 50), 1);
         assert_eq!(after(size, 1, 50), 4);
-        assert_eq!(after(size, 6, 50), 10);
-        size.after_batch(9, FAST);
+        assert_eq!(after(size, 6, 150), 10);
+        assert_eq!(after(size, 6, 151), 10);
+        size.after_batch(size.window(), 9, FAST_BATCH);
         assert_eq!(size.get(), 10, "only a full batch counts");
         assert_eq!(after(size, 100, 1), 50);
         assert_eq!(after(size, 100, 200), 50);
         assert_eq!(after(size, 1, 400), 25);
-        size.after_batch(50, 2 * SLOW);
-        assert_eq!(size.get(), 25, "another batch that began at 50");
-        size.after_failed_batch(25, FAST);
+        size.after_failed_batch(size.window(), 25, FAST_BATCH);
         assert_eq!(size.get(), 17);
         assert_eq!(after(size, 1, 60_000), 1);
         assert_eq!(after(size, 299, 1), 1);
         assert_eq!(after(size, 1, 1), 4);
-        size.after_failed_batch(1, 10 * SLOW);
+        size.after_failed_batch(size.window(), 1, 10 * SLOW);
         assert_eq!(
             after(size, 599, 1),
             1,
@@ -157,7 +182,7 @@ mod tests {
     fn batches_that_keep_failing_are_tried_less_and_less_often() {
         let size = &BatchSize::for_reader(50);
         let fail = || {
-            let must_warn = size.after_failed_batch(4, FAST);
+            let must_warn = size.after_failed_batch(size.window(), 4, FAST_BATCH);
             let singles = (1..).find(|_| after(size, 1, 1) == 4);
             (singles.unwrap_or(0), must_warn)
         };
@@ -166,8 +191,26 @@ mod tests {
             [(120, false), (240, false), (480, true), (960, false)]
         );
         assert_eq!([(); 10].map(|()| fail())[9], (12_000, false));
-        size.after_batch(4, SLOW);
+        size.after_batch(size.window(), 4, SLOW);
         assert_eq!(fail(), (120, false));
+    }
+
+    #[test]
+    fn one_stall_shrinks_it_once() {
+        let size = &BatchSize::for_reader(20);
+        assert_eq!(after(size, 16, 1), 20);
+        let before_the_stall = size.window();
+        for _ in 0..16 {
+            size.after_failed_batch(before_the_stall, 20, FAST_BATCH);
+        }
+        size.after_batch(before_the_stall, 20, 10 * SLOW);
+        size.after_batch(before_the_stall, 20, FAST_BATCH);
+        assert_eq!(size.get(), 14);
+
+        let before_it_grew = size.window();
+        assert_eq!(after(size, 1, 1), 15);
+        size.after_failed_batch(before_it_grew, 14, FAST_BATCH);
+        assert_eq!(size.get(), 10);
     }
 
     #[test]

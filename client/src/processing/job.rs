@@ -56,6 +56,26 @@ impl<'m> Job<'m> {
         delivery
     }
 
+    /// Copies what the message borrows, so that another task can have it.
+    pub(crate) fn into_owned(self) -> Job<'static> {
+        Job {
+            message: self.message.into_owned(),
+            is_leased: self.is_leased,
+            is_ordered: self.is_ordered,
+            runs_alone: self.runs_alone,
+            has_lost_connection: self.has_lost_connection,
+        }
+    }
+
+    /// Returns the context by which the inbox orders it.
+    pub(crate) fn context(&self) -> Option<&str> {
+        self.message.context.as_deref().filter(|_| self.is_ordered)
+    }
+
+    pub(crate) fn has_ended_its_batch(&self) -> bool {
+        matches!(self.runs_alone, Some(Alone::Ended(_)))
+    }
+
     /// A poll returns the messages of a context together, as a *run*.
     pub(crate) fn is_in_run_of(&self, other: &Self) -> bool {
         self.is_ordered && other.is_ordered && self.message.context == other.message.context

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, warn};
 
 use super::{
-    batch_size::{BatchSize, SMALLEST_BATCH},
+    batch_size::{BatchSize, SMALLEST_BATCH, Window},
     connection::{Connected, Slot},
     failure::{Failure, Kind, is_for_caller},
     handler::{AnyHandler, Runner, StartTimes},
@@ -60,6 +60,25 @@ struct Progress {
 }
 
 impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, D, G> {
+    /// Processes the jobs in turn, and returns the outcomes of those that it has finished before the stop. It
+    /// still goes on to a message that has ended its batch's transaction, which a redelivery would run again.
+    pub(crate) async fn process_all(
+        &mut self,
+        jobs: &mut [Job<'m>],
+        is_stopped: impl Fn() -> bool,
+    ) -> Result<Vec<Outcome>, Error> {
+        let mut outcomes = Vec::new();
+        while outcomes.len() < jobs.len() {
+            let end = jobs.len().min(outcomes.len() + self.policy.batch_size);
+            let next = &mut jobs[outcomes.len()..end];
+            if is_stopped() && !next.iter().any(Job::has_ended_its_batch) {
+                break;
+            }
+            outcomes.extend(self.process_next(next).await?);
+        }
+        Ok(outcomes)
+    }
+
     /// Processes the first job, or a batch that begins with it, and returns their outcomes. A failed batch
     /// returns none, and the next calls go another way. An error means that the inbox could not be told of
     /// the first job.
@@ -175,6 +194,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
     /// Never records a failure, whose cause may be a neighbour or the batch's own limits (W35).
     async fn process_batch(&mut self, jobs: &mut [Job<'m>]) -> Vec<Outcome> {
         let (start, mut progress) = (Instant::now(), Progress::default());
+        let window = self.size.window();
         let deliveries: Vec<_> = jobs.iter().map(Job::delivery).collect();
         let result = self
             .transact_batch(&Vec::from_iter(&deliveries), &mut progress)
@@ -182,11 +202,11 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         let taken = match self.slot.checked(result).await {
             Ok(taken) => taken,
             Err(error) => {
-                self.after_failed_batch(jobs, progress, &error, start.elapsed());
+                self.after_failed_batch(jobs, progress, &error, window, start.elapsed());
                 return Vec::new();
             }
         };
-        self.size.after_batch(jobs.len(), start.elapsed());
+        self.size.after_batch(window, jobs.len(), start.elapsed());
         for (_, observation) in progress.observations {
             observation.end(Some(Outcome::Processed), None);
         }
@@ -206,6 +226,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         jobs: &mut [Job<'m>],
         progress: Progress,
         error: &Error,
+        window: Window,
         took: Duration,
     ) {
         let last = progress.observations.last().map(|it| it.0);
@@ -214,7 +235,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
             observation.end_as_repeated();
         }
         let reached = culprit.map_or(jobs.len(), |it| it + 1);
-        if self.size.after_failed_batch(reached, took) {
+        if self.size.after_failed_batch(window, reached, took) {
             let reason = match error {
                 Error::Handler { source, .. } if source.is::<Slow>() => &Slow.to_string(),
                 _ => error.sqlstate().unwrap_or("an error"),

@@ -1,7 +1,11 @@
 //! The log of failures, a span for each attempt, and with the feature `opentelemetry` metrics and trace
 //! contexts. None of them has a message's content or an error's text, which can quote it (W12).
 
-use tracing::{Span, error, field::Empty, info, info_span, warn};
+use futures_util::future::Either;
+use tracing::{
+    Dispatch, Instrument, Span, error, field::Empty, info, info_span, instrument::WithSubscriber,
+    subscriber::NoSubscriber, warn,
+};
 
 use super::{
     failure::{Failure, Kind},
@@ -38,6 +42,19 @@ pub(crate) fn log_failure(
         (Ok(Outcome::DeadLetter), _) => error!(consumer, message_type, id, sqlstate, "dead letter"),
         (Ok(_), Kind::Postponed(_)) => info!(consumer, message_type, id, "postponed"),
         (Ok(outcome), _) => warn!(consumer, message_type, id, sqlstate, %outcome, "failed"),
+    }
+}
+
+/// Lets a future keep the current span and its subscriber in another task.
+pub(crate) fn in_current_trace<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    let (future, subscriber) = (future.in_current_span(), Dispatch::default());
+    #[cfg(feature = "opentelemetry")]
+    let future = opentelemetry::context::FutureExt::with_current_context(future);
+    // Setting even an empty subscriber would end tracing's fallback to the crate `log`, for the whole process.
+    if subscriber.is::<NoSubscriber>() {
+        Either::Left(future)
+    } else {
+        Either::Right(future.with_subscriber(subscriber))
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    backpressure::{Backpressure, WAIT_PER_MESSAGE},
+    backpressure::{Backpressure, MESSAGES_PER_WAIT, WAIT_PER_MESSAGE},
     poll_wait::PollWait,
 };
 use crate::{lock::lock, processing::handler::StartTimes};
@@ -67,6 +67,15 @@ impl Activities {
                 .backpressure
                 .wait(not_taken, || activity.is_busy())
                 .await;
+        }
+    }
+
+    /// Does the same without the limit for a whole call. A reader with many tasks carries more traffic than the
+    /// workers can, so with one call a second, it could stay ahead of them for good.
+    pub(crate) async fn after_concurrent_delivery(&self, not_taken: usize) {
+        self.after_delivery(not_taken % MESSAGES_PER_WAIT).await;
+        for _ in 0..not_taken / MESSAGES_PER_WAIT {
+            self.after_delivery(MESSAGES_PER_WAIT).await;
         }
     }
 }

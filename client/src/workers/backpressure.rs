@@ -15,6 +15,10 @@ const CREDITS_PER_MESSAGE: usize = 2;
 pub(super) const WAIT_PER_MESSAGE: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
+/// One wait gives so many messages their full time.
+pub(super) const MESSAGES_PER_WAIT: usize =
+    (LONGEST_WAIT.as_millis() / WAIT_PER_MESSAGE.as_millis()) as usize;
+
 #[derive(Debug)]
 pub(super) struct Backpressure {
     /// Finished messages for which the reader has not yet stored any.

@@ -17,7 +17,7 @@ use crate::{
     processing::{
         connection::{Connected, Slot},
         handler::AnyHandler,
-        job::{Alone, Job},
+        job::Job,
         outcome::Outcome,
         processor::{Caller, Processor},
     },
@@ -160,7 +160,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
         let has_time = !self.workers.stop.is_cancelled() && start.elapsed() <= LONGEST_SHARE;
         self.jobs
             .iter()
-            .any(|it| has_time || matches!(it.runs_alone, Some(Alone::Ended(_))))
+            .any(|it| has_time || it.has_ended_its_batch())
     }
 
     /// Also removes the messages that cannot run, because they are behind one that was not processed.

@@ -48,6 +48,7 @@ trait Client {
 struct Options {
     max_attempts: u32,
     batch_size: usize,
+    concurrency: usize,
     backoff: Option<Duration>,
     lease: Option<Duration>,
     timeout: Option<Duration>,
@@ -70,6 +71,7 @@ impl Options {
                 inbox::Retries::default().max_attempts
             },
             batch_size: env::var("INBOX_BATCH_SIZE").map_or(Ok(1), |it| it.parse())?,
+            concurrency: env::var("INBOX_CONCURRENCY").map_or(Ok(1), |it| it.parse())?,
             backoff: is_for_work.then_some(HOUR),
             lease: seconds("INBOX_LEASE")?.or(is_for_work.then_some(Duration::from_secs(5))),
             timeout: seconds("INBOX_TIMEOUT")?,

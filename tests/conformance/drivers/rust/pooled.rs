@@ -40,6 +40,7 @@ pub fn with_tokio_postgres(
 fn configure<P: Pool>(consumer: Consumer<P>, options: &Options) -> Consumer<P> {
     let mut consumer = consumer
         .batch_size(options.batch_size)
+        .concurrency(options.concurrency)
         .max_attempts(options.max_attempts);
     for (value, set) in [
         (options.backoff, Consumer::backoff as fn(_, _) -> _),

@@ -1,0 +1,153 @@
+//! Processes the contexts of one call side by side (W42).
+//!
+//! A *group* is the messages that must run one after the other. A *share* is the groups that a task takes at once.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{Arc, Mutex},
+};
+
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+use super::{Consumer, Outcome, Pool, pool::connect};
+use crate::{
+    error::Error,
+    lock::lock,
+    processing::{batch_size::SMALLEST_BATCH, job::Job, telemetry::in_current_trace},
+};
+
+/// Each message with its place in the call.
+type Group = Vec<(usize, Job<'static>)>;
+
+/// What the tasks of one call share.
+struct Call<P: Pool> {
+    consumer: Consumer<P>,
+    /// Those that no task has taken yet.
+    groups: Mutex<VecDeque<Group>>,
+    messages_per_task: usize,
+    outcomes: Mutex<BTreeMap<usize, Outcome>>,
+    stop: CancellationToken,
+}
+
+/// Why a task has ended early.
+enum Interruption {
+    /// It had no share, so the other tasks can do all the work.
+    NoConnection(Error),
+    Failed(Error),
+}
+
+/// Returns the outcomes in the order of the jobs. Dropping the future aborts its tasks.
+pub(super) async fn process<P: Pool>(
+    consumer: &Consumer<P>,
+    jobs: Vec<Job<'_>>,
+) -> Result<Vec<Outcome>, Error> {
+    // One connection is left for the workers, and for handlers that need a second one.
+    let connections = consumer.pool.capacity().saturating_sub(1).max(1);
+    let (messages, groups) = (jobs.len(), group(jobs));
+    let most_tasks = consumer.concurrency.min(connections);
+    let task_count = most_tasks.min(groups.len());
+    let call = Arc::new(Call {
+        consumer: consumer.clone(),
+        groups: Mutex::new(groups.into()),
+        messages_per_task: messages.div_ceil(most_tasks),
+        outcomes: Mutex::default(),
+        stop: CancellationToken::new(),
+    });
+    let mut tasks: JoinSet<_> = (0..task_count)
+        .map(|_| in_current_trace(Arc::clone(&call).run_task()))
+        .collect();
+
+    let (mut failure, mut refusal) = (None, None);
+    while lock(&call.outcomes).len() < messages {
+        match tasks.join_next().await {
+            Some(Ok(Ok(()))) => {}
+            Some(Ok(Err(Interruption::NoConnection(error)))) => refusal = Some(error),
+            Some(Ok(Err(Interruption::Failed(error)))) => _ = failure.get_or_insert(error),
+            Some(Err(panic)) => _ = failure.get_or_insert(Error::database(panic)),
+            None => {
+                let unfinished = || Error::database("the tasks have left messages unfinished");
+                return Err(failure.or(refusal).unwrap_or_else(unfinished));
+            }
+        }
+    }
+    // These have no share. If they were aborted, calls that are shorter than a login would never fill the pool.
+    tasks.detach_all();
+    Ok(lock(&call.outcomes).values().copied().collect())
+}
+
+impl<P: Pool> Call<P> {
+    async fn run_task(self: Arc<Self>) -> Result<(), Interruption> {
+        let pool = &self.consumer.pool;
+        let connect = || connect(pool);
+        let mut processor = self.consumer.processor(&connect);
+        while !lock(&self.groups).is_empty() {
+            // The connection comes before the share, so that a timeout of the pool touches no message.
+            match self.stop.run_until_cancelled(processor.slot.get()).await {
+                Some(connection) => _ = connection.map_err(Interruption::NoConnection)?,
+                None => break,
+            }
+            let stop_at_error = self.stop.clone().drop_guard();
+            let (places, mut jobs): (Vec<_>, Vec<_>) = self.next_share().into_iter().unzip();
+            let processing = processor.process_all(&mut jobs, || self.stop.is_cancelled());
+            let outcomes = processing.await.map_err(Interruption::Failed)?;
+            lock(&self.outcomes).extend(places.into_iter().zip(outcomes));
+            stop_at_error.disarm();
+            // Somebody may be waiting for the connection. Otherwise keeping it saves sqlx's two pings.
+            if !pool.has_idle() {
+                processor.slot.release();
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes one group, or as many as fill a batch without leaving other tasks idle.
+    fn next_share(&self) -> Group {
+        let wanted = match self.consumer.size.get().min(self.messages_per_task) {
+            ..SMALLEST_BATCH => 1,
+            size => size,
+        };
+        let (mut groups, mut share) = (lock(&self.groups), Group::new());
+        while share.len() < wanted
+            && let Some(group) = groups.pop_front()
+        {
+            share.extend(group);
+        }
+        share.sort_by_key(|&(place, _)| place);
+        share
+    }
+}
+
+/// Groups the messages that have a context or an id in common. The id also counts across contexts, because a race
+/// would decide which message is the duplicate. The longest group comes first, since the call ends with it.
+fn group(jobs: Vec<Job<'_>>) -> Vec<Group> {
+    // A disjoint-set forest of places, in which the root of a group is its first message.
+    let mut parents = Vec::from_iter(0..jobs.len());
+    let (mut ids, mut contexts) = (HashMap::new(), HashMap::new());
+    for (place, job) in jobs.iter().enumerate() {
+        let by_id = *ids.entry(&*job.message.id).or_insert(place);
+        let by_context = job
+            .context()
+            .map_or(place, |it| *contexts.entry(it).or_insert(place));
+        let roots = [by_id, by_context].map(|it| root(&parents, it));
+        for member in [roots[0], roots[1], place] {
+            parents[member] = roots[0].min(roots[1]);
+        }
+    }
+    let mut groups = BTreeMap::<usize, Group>::new();
+    for (place, job) in jobs.into_iter().enumerate() {
+        let group = groups.entry(root(&parents, place)).or_default();
+        group.push((place, job.into_owned()));
+    }
+    let mut groups = Vec::from_iter(groups.into_values());
+    groups.sort_by_key(|it| Reverse(it.len()));
+    groups
+}
+
+fn root(parents: &[usize], mut place: usize) -> usize {
+    while parents[place] != place {
+        place = parents[place];
+    }
+    place
+}
