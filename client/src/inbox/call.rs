@@ -19,6 +19,8 @@ const LONGEST_INTERVAL: Duration = Duration::from_hours(1000 * 360 * 24);
 pub struct Call<'a, T> {
     /// The placeholder `@.` stands for the schema.
     pub(super) sql: Cow<'static, str>,
+    /// Whether the statement is only `SELECT` and a value, so that a WHERE clause would run before it.
+    pub(super) is_scalar: bool,
     schema: Option<&'a str>,
     pub(super) values: Vec<Value<'a>>,
     pub(super) read: fn(Vec<Row>) -> Result<T, Error>,
@@ -32,9 +34,21 @@ impl<'a, T> Call<'a, T> {
     ) -> Self {
         Self {
             sql: sql.into(),
+            is_scalar: false,
             schema: None,
             values: values.into(),
             read,
+        }
+    }
+
+    /// Selects an expression, whose value is JSON.
+    pub(super) fn scalar(expression: &str, values: Vec<Value<'a>>) -> Self
+    where
+        T: DeserializeOwned,
+    {
+        Self {
+            is_scalar: true,
+            ..Self::new(format!("SELECT {expression}::text"), values, read_json)
         }
     }
 

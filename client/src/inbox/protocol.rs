@@ -68,12 +68,12 @@ pub(crate) fn take_all<'a>(
     batch: &[&Delivery<'a, '_>],
 ) -> Call<'a, (Vec<bool>, Taker)> {
     let (taken, values) = for_each("inbox_take", consumer, batch);
-    let sql = format!(
-        "SELECT pg_catalog.json_build_array({taken}, ARRAY[
+    let answer = format!(
+        "pg_catalog.json_build_array({taken}, ARRAY[
              pg_catalog.quote_literal(pg_catalog.current_setting('role')),
-             pg_catalog.quote_literal(pg_catalog.current_setting('search_path'))])::text"
+             pg_catalog.quote_literal(pg_catalog.current_setting('search_path'))])"
     );
-    Call::new(sql, values, read_json)
+    Call::scalar(&answer, values)
 }
 
 /// The role and the `search_path` of a take, as SQL literals.
@@ -118,7 +118,7 @@ pub fn put<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
 /// Returns for each message whether it is new.
 pub(crate) fn put_all<'a>(consumer: &'a str, batch: &[&Delivery<'a, '_>]) -> Call<'a, Vec<bool>> {
     let (are_new, values) = for_each("inbox_put", consumer, batch);
-    Call::new(format!("SELECT {are_new}::text"), values, read_json)
+    Call::scalar(&are_new, values)
 }
 
 /// Stores a message whose transaction has failed. Run it in a new transaction, and acknowledge the

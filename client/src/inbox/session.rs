@@ -61,13 +61,16 @@ pub(crate) fn current<'a>() -> Call<'a, Session> {
     Call::new(sql, [], read_json)
 }
 
-/// Runs a call that takes messages, and notes its session in the same round trip.
+/// Runs a call that takes messages with these settings, and notes its session in the same round trip.
 pub(crate) async fn run_and_note<'t, T>(
-    mut call: Call<'t, T>,
+    call: Call<'t, T>,
+    settings: &[Setting],
     executor: impl Executor<'t>,
     session: &mut Session,
 ) -> Result<T, Error> {
-    call.sql = format!("SELECT q.*, {SESSION} FROM ({} OFFSET 0) AS q", call.sql).into();
+    let call = call
+        .preceded_by(settings)
+        .followed_by(settings, Some(SESSION));
     let mut rows = executor.query(call.sql(), call.values).await?;
     for json in rows.iter_mut().filter_map(|it| it.bytes.pop().flatten()) {
         *session = serde_json::from_slice(&json)?;
@@ -134,8 +137,8 @@ pub(crate) fn end_own<'a>() -> Call<'a, ()> {
 pub(crate) enum Setting {
     /// [`RESTORE_LOCK_TIMEOUT`] undoes it.
     LockTimeout(Duration),
-    /// The same, but like the next two, it keeps the session's own limit if that is shorter.
-    LockTimeoutAtMost(Duration),
+    /// It ends with the call. Like the next two, it keeps the session's own limit if that is shorter.
+    CallLockTimeout(Duration),
     IdleTimeout(Duration),
     StatementTimeout(Duration),
     /// The COMMIT does not wait for a standby.
@@ -146,21 +149,30 @@ pub(crate) enum Setting {
 pub(crate) const RESTORE_LOCK_TIMEOUT: &str = "pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('inbox_handler.lock_timeout'), true)";
 
 impl Setting {
+    /// Lets the server end a call's wait for a lock shortly before its deadline (W28). The client cannot cancel
+    /// a statement, and the session of a closed connection would go on waiting.
+    pub(crate) fn call_lock_timeout(lease: Duration) -> Self {
+        Self::CallLockTimeout(lease.saturating_add(DEADLINE / 2))
+    }
+
     fn sql(self) -> String {
-        let set =
-            |name, value: String| format!("pg_catalog.set_config('{name}', ({value})::text, true)");
+        let set = |name, value: String| format!("pg_catalog.set_config('{name}', {value}, true)");
         let get = |name| format!("pg_catalog.current_setting('{name}')");
         let shorten = |name, limit: Duration| {
-            let own = format!("EXTRACT(epoch FROM {}::interval) * 1000", get(name));
+            let own = get(name);
             let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).max(1);
-            set(name, format!("LEAST(NULLIF({own}, 0), {limit})::integer"))
+            let is_shorter = format!("{own}::interval BETWEEN '1 ms' AND '{limit} ms'");
+            set(
+                name,
+                format!("CASE WHEN {is_shorter} THEN {own} ELSE '{limit}' END"),
+            )
         };
         let keep = || set("inbox_handler.lock_timeout", get("lock_timeout")) + ", ";
         match self {
             Self::LockTimeout(limit) => {
-                keep() + &set("lock_timeout", limit.as_millis().to_string())
+                keep() + &set("lock_timeout", format!("'{}'", limit.as_millis()))
             }
-            Self::LockTimeoutAtMost(limit) => keep() + &shorten("lock_timeout", limit),
+            Self::CallLockTimeout(limit) => keep() + &shorten("lock_timeout", limit),
             Self::IdleTimeout(limit) => shorten("idle_in_transaction_session_timeout", limit),
             Self::StatementTimeout(limit) => shorten("statement_timeout", limit),
             Self::LocalCommit => set("synchronous_commit", "'local'".to_owned()),
@@ -168,30 +180,49 @@ impl Setting {
     }
 }
 
+// With tokio-postgres, the server plans a statement at each call, so these add as few subqueries as they can.
 impl<T> Call<'_, T> {
-    /// Lets the server end this call's wait for a lock shortly before its deadline (W28). The client cannot cancel
-    /// a statement, and the session of a closed connection would go on waiting.
-    pub(crate) fn with_lock_timeout(self, lease: Duration) -> Self {
-        let limit = lease.saturating_add(DEADLINE / 2);
-        let mut call = self.with_settings(&[Setting::LockTimeoutAtMost(limit)]);
-        let sql = call.sql;
-        call.sql =
-            format!("SELECT * FROM ({sql} OFFSET 0) AS q WHERE {RESTORE_LOCK_TIMEOUT} <> ''")
-                .into();
-        call
+    /// Applies settings without a round trip.
+    pub(crate) fn with_settings(self, settings: &[Setting]) -> Self {
+        self.preceded_by(settings).followed_by(settings, None)
     }
 
-    /// Applies settings without a round trip. The lateral reference makes the server do that first.
-    pub(crate) fn with_settings(mut self, settings: &[Setting]) -> Self {
-        if !settings.is_empty() {
-            let settings = Vec::from_iter(settings.iter().map(|it| it.sql())).join(", ");
-            let sql = format!(
-                "SELECT q.* FROM (SELECT ARRAY[{settings}] OFFSET 0) AS s (v),
-                 LATERAL (SELECT * FROM ({}) AS q WHERE s.v IS NOT NULL OFFSET 0) AS q",
-                self.sql
-            );
-            self.sql = sql.into();
+    /// The WHERE clause or the lateral reference makes the server apply the settings first.
+    fn preceded_by(self, settings: &[Setting]) -> Self {
+        if settings.is_empty() {
+            return self;
         }
+        let settings = Vec::from_iter(settings.iter().map(|it| it.sql())).join(", ");
+        let call = &self.sql;
+        let sql = if self.is_scalar {
+            format!("{call} WHERE pg_catalog.concat({settings}) <> ''")
+        } else {
+            format!(
+                "SELECT q.* FROM (SELECT ARRAY[{settings}] OFFSET 0) AS s (v),
+                 LATERAL (SELECT * FROM ({call}) AS q WHERE s.v IS NOT NULL OFFSET 0) AS q"
+            )
+        };
+        self.wrapped_in(sql)
+    }
+
+    /// After the call, restores the setting that ends with it, and computes another column.
+    fn followed_by(self, settings: &[Setting], column: Option<&str>) -> Self {
+        let must_restore = settings
+            .iter()
+            .any(|it| matches!(it, Setting::CallLockTimeout(_)));
+        if !must_restore && column.is_none() {
+            return self;
+        }
+        let column = column.map(|it| format!(", {it}")).unwrap_or_default();
+        let mut sql = format!("SELECT q.*{column} FROM ({} OFFSET 0) AS q", self.sql);
+        if must_restore {
+            sql = format!("{sql} WHERE {RESTORE_LOCK_TIMEOUT} <> ''");
+        }
+        self.wrapped_in(sql)
+    }
+
+    fn wrapped_in(mut self, sql: String) -> Self {
+        (self.sql, self.is_scalar) = (sql.into(), false);
         self
     }
 }

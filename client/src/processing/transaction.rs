@@ -78,12 +78,13 @@ impl<'c, D: Driver> Transaction<'c, D> {
     }
 
     /// Runs a call that takes messages.
-    pub(crate) async fn run<'t, T>(&'t mut self, mut call: Call<'t, T>) -> Result<T, Error> {
+    pub(crate) async fn run<'t, T>(&'t mut self, call: Call<'t, T>) -> Result<T, Error> {
+        let mut settings = mem::take(&mut self.settings);
         if !self.has_lock_timeout {
-            call = call.with_lock_timeout(self.lease);
+            settings.push(Setting::call_lock_timeout(self.lease));
         }
-        let call = call.with_settings(&mem::take(&mut self.settings));
-        let running = session::run_and_note(call, D::handle(&mut self.inner), &mut self.session);
+        let executor = D::handle(&mut self.inner);
+        let running = session::run_and_note(call, &settings, executor, &mut self.session);
         self.calls.within(self.lease, running).await
     }
 
@@ -212,7 +213,9 @@ pub(crate) async fn store<'a, D: Driver, T>(
     connection: &mut D,
     call: Call<'a, T>,
 ) -> Result<T, Error> {
-    let call = policy.qualify(call).with_lock_timeout(policy.lease);
+    let call = policy
+        .qualify(call)
+        .with_settings(&[Setting::call_lock_timeout(policy.lease)]);
     let mut conflicts = Conflicts::new();
     loop {
         let storing = async {
