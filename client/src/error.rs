@@ -104,11 +104,16 @@ impl Error {
         self.sqlstate() == Some("53100")
     }
 
+    /// Returns whether the server has run out of disk, memory or connections.
+    pub(crate) fn lacks_resources(&self) -> bool {
+        self.sqlstate().is_some_and(|it| it.starts_with("53"))
+    }
+
     /// Returns whether the inbox's own last call has failed for a reason that says nothing about a message.
     pub(crate) fn is_outage(&self) -> bool {
         self.needs_new_connection()
             || self.has_no_turn()
-            || self.of_inbox().is_some_and(Self::is_disk_full)
+            || self.of_inbox().is_some_and(Self::lacks_resources)
     }
 
     /// Returns whether this is a deadlock or a `lock_timeout`.

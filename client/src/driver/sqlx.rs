@@ -8,7 +8,7 @@ use sqlx::{
 use super::{Driver, Executor, Isolation, Row, Value};
 use crate::{
     deadline::{DEADLINE, within},
-    error::Error,
+    error::{Error, sqlstate_in},
 };
 
 fn read(row: &PgRow) -> Result<Row, sqlx::Error> {
@@ -96,6 +96,10 @@ impl Driver for PgConnection {
         check: String,
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
+            if Self::has_queued_rollback(&transaction) && misses_savepoint(&mut transaction).await {
+                // The transaction has lasted until now, so the check would blame the handler for our ROLLBACK.
+                return transaction.flush().await.map_err(Error::database);
+            }
             skip_abandoned_answers(&mut transaction).await;
             let checked = Self::check(&mut transaction, check).await;
             checked.and(transaction.rollback().await.map_err(Error::database))
@@ -119,6 +123,13 @@ impl Driver for PgConnection {
 
     /// sqlx cannot. Its pool only takes a connection back that has answered a ping.
     fn close(&mut self) {}
+}
+
+/// Sends what sqlx has queued. If a handler has called `begin()` in an aborted transaction, that is a rollback to the
+/// savepoint that the server has refused, and then a ROLLBACK. Outside a transaction, the first would raise 25P01.
+async fn misses_savepoint(connection: &mut PgConnection) -> bool {
+    let result = connection.flush().await;
+    result.is_err_and(|it| sqlstate_in(&it) == Some("3B001"))
 }
 
 /// A statement whose future was dropped, as at a timeout, has left its error unread, and the next one

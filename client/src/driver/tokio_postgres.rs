@@ -1,5 +1,7 @@
 //! tokio-postgres.
 
+use std::mem;
+
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{io, task::unconstrained};
 use tokio_postgres::{
@@ -100,8 +102,18 @@ impl Driver for Client {
         })
     }
 
+    /// After a failed COMMIT, Pgpool-II refuses BEGIN until it has seen a ROLLBACK. `Transaction::commit` would
+    /// send none, whereas a transaction that is dropped does.
     fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(async { transaction.commit().await.map_err(Error::at_commit) })
+        Box::pin(async {
+            transaction
+                .batch_execute("COMMIT")
+                .await
+                .map_err(Error::at_commit)?;
+            // It only borrows the client, so nothing leaks.
+            mem::forget(transaction);
+            Ok(())
+        })
     }
 
     fn roll_back<'c>(

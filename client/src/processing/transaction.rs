@@ -110,14 +110,18 @@ impl<'c, D: Driver> Transaction<'c, D> {
     }
 
     pub(crate) async fn commit(mut self) -> Result<(), Error> {
+        self.check_before_commit().await?;
+        self.commit_unhandled().await
+    }
+
+    async fn check_before_commit(&mut self) -> Result<(), Error> {
         if self.has_lock_timeout {
             // A deferred trigger could swallow the error, as a handler can.
             self.check = format!("{}; SELECT {}", self.check, session::RESTORE_LOCK_TIMEOUT);
         }
         // It waits for the statements that a handler has dropped.
         let check = D::check(&mut self.inner, mem::take(&mut self.check));
-        self.calls.within(self.lease, check).await?;
-        self.commit_unhandled().await
+        self.calls.within(self.lease, check).await
     }
 
     /// Commits without the check, which only a handler makes necessary.
@@ -126,8 +130,14 @@ impl<'c, D: Driver> Transaction<'c, D> {
     }
 
     /// Commits after the handlers. If the server refuses, as at a deferred constraint, they have failed.
-    pub(crate) async fn commit_handled(self) -> Result<(), Error> {
-        self.commit().await.map_err(|error| {
+    pub(crate) async fn commit_handled(mut self) -> Result<(), Error> {
+        let result = match self.check_before_commit().await {
+            Ok(()) => self.commit_unhandled().await,
+            // The check is our own call, whereas COMMIT runs the handler's deferred triggers.
+            Err(error) if error.lacks_resources() => return Err(error),
+            failure => failure,
+        };
+        result.map_err(|error| {
             // The check has found no take, or no transaction.
             let has_ended = matches!(error.sqlstate(), Some("2D000" | "25P01"));
             let loss = error

@@ -132,6 +132,46 @@ async fn a_timeout_in_a_nested_begin_is_retried_unless_the_transaction_had_ended
     assert_eq!(database.count("ledger"), 1);
 }
 
+/// In an aborted transaction, `begin()` fails, and sqlx queues a ROLLBACK. It is sent with the next statement.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_nested_begin_is_an_ordinary_failure_unless_the_handler_goes_on() {
+    async fn handler(db: &mut PgConnection, message: &Message<'_>, (): ()) -> sqlx::Result<()> {
+        let ignored = match &*message.id {
+            // It meets the lock_timeout of a batch, and does nothing by itself.
+            "000" => "SELECT pg_advisory_xact_lock(1) WHERE current_setting('lock_timeout') <> '0'",
+            "001" => "SELECT",
+            _ => "SELECT 1 / 0",
+        };
+        _ = sqlx::raw_sql(ignored).execute(&mut *db).await;
+        if message.id == "003" {
+            drop(db.begin().await);
+            _ = consumer::write(db, message, ()).await;
+        }
+        let mut nested = db.begin().await?;
+        consumer::write(&mut nested, message, ()).await?;
+        nested.commit().await
+    }
+    let database = Inbox::with_stream();
+    let rival = database.connect().await;
+    rival
+        .batch_execute("SELECT pg_advisory_lock(1)")
+        .await
+        .unwrap();
+    let consumer = inbox(sqlx_pool(&database))
+        .consumer("stream", handler, ())
+        .batch_size(4);
+    assert_eq!(
+        consumer.process_batch(&stream(4, 4)).await.unwrap(),
+        [
+            Outcome::Processed,
+            Outcome::Processed,
+            Outcome::Retry,
+            Outcome::DeadLetter
+        ]
+    );
+    assert_eq!(database.ledger(), ["000", "001", "003"]);
+}
+
 /// The first handler that is second in a transaction ends it, and stops the workers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_does_not_give_back_a_message_that_has_ended_its_batch() {

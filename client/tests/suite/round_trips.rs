@@ -1,6 +1,7 @@
 //! Over a network, the number of requests decides the throughput.
 
 use std::{
+    future::poll_fn,
     mem,
     sync::{
         Arc,
@@ -21,7 +22,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
     task::block_in_place,
 };
-use tokio_postgres::{Client, Config, NoTls, Transaction};
+use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Transaction, error::SqlState};
 
 use crate::{
     drivers::sqlx_options,
@@ -286,4 +287,34 @@ async fn process_needs_five_round_trips_with_sqlx() {
     );
     let open = "pg_stat_activity WHERE datname = current_database() AND state ^@ 'idle in'";
     assert_eq!((inbox.count("ledger"), inbox.count(open)), (4, 0));
+}
+
+/// Pgpool-II refuses the next BEGIN otherwise. PostgreSQL itself answers such a ROLLBACK with a warning.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_follows_a_commit_only_if_that_has_failed() {
+    let inbox = Inbox::with_stream();
+    inbox.execute("INSERT INTO ledger VALUES ('001'); ALTER TABLE ledger ADD UNIQUE (entry) INITIALLY DEFERRED");
+    let (mut client, mut connection) = tokio_postgres::connect(inbox.database().dsn(), NoTls)
+        .await
+        .unwrap();
+    let warnings = tokio::spawn(async move {
+        let mut all = Vec::new();
+        while let Some(Ok(AsyncMessage::Notice(notice))) =
+            poll_fn(|it| connection.poll_message(it)).await
+        {
+            all.push(notice.code().clone());
+        }
+        all
+    });
+    for message in stream(3, 3) {
+        _ = Consumer::new("stream")
+            .process_batch(&mut client, &[message], write_all)
+            .await;
+    }
+    drop(client);
+    assert_eq!(inbox.count("inbox_messages WHERE attempts = 1"), 1);
+    assert_eq!(
+        warnings.await.unwrap(),
+        [SqlState::NO_ACTIVE_SQL_TRANSACTION]
+    );
 }

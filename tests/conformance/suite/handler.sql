@@ -75,6 +75,7 @@ BEGIN
         WHEN 'sql_error_with_payload' THEN RAISE check_violation USING MESSAGE = encode($4, 'escape');
         WHEN 'serialization' THEN RAISE serialization_failure;
         WHEN 'disk_full' THEN RAISE disk_full;
+        WHEN 'out_of_memory' THEN RAISE out_of_memory;
         WHEN 'contended' THEN UPDATE total SET n = n + 1;
         WHEN 'contended_caught' THEN PERFORM count_if_possible();
         WHEN 'slow' THEN PERFORM pg_sleep(0.02);

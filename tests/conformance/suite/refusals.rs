@@ -68,18 +68,46 @@ pub fn early_message_is_not_stored(run: &mut Run, consumer: &str) {
     process_raises(run, consumer, "none", 1, "inbox_take");
 }
 
+/// Makes the functions whose names match raise this error. The sequence `refusals` counts their calls.
+fn break_functions(run: &mut Run, pattern: &str, error: &str) {
+    run.execute(&format!(
+        "DO $$ DECLARE broken oid; BEGIN
+             FOR broken IN SELECT oid FROM pg_proc WHERE proname ~ '^{pattern}$' LOOP
+                 EXECUTE format('CREATE OR REPLACE FUNCTION %s(%s) RETURNS %s LANGUAGE plpgsql SECURITY DEFINER AS %L',
+                     broken::regproc, pg_get_function_arguments(broken), pg_get_function_result(broken),
+                     'BEGIN PERFORM nextval(''public.refusals''); RAISE {error} USING MESSAGE = ''bad magic number''; END');
+             END LOOP;
+         END $$;
+         SELECT setval('refusals', 0)"
+    ));
+}
+
+/// A handler may have used up the memory by itself, but the inbox's calls need the same for every message.
+pub fn lack_of_memory_uses_an_attempt_only_in_the_handler(example: Example, edition: Edition) {
+    let run = &mut Run::new(example, edition, cluster().port());
+    run.plan(&first("greedy"), "out_of_memory", 1);
+    run.expect_outcome("deliver", &first("greedy"), "retry");
+    run.execute("SELECT inbox.inbox_reset()");
+
+    break_functions(run, "inbox_done", "out_of_memory");
+    run.expect_outcome("deliver", &first("in-done"), "postponed");
+    break_functions(run, "inbox_take(_batch)?", "out_of_memory");
+    run.expect_outcome("deliver", &first("in-take"), "postponed");
+    work::start(run, "work");
+    run.wait_for("the workers to repeat a take", |run| {
+        run.skip_backoff();
+        run.holds("SELECT last_value >= 4 FROM refusals")
+    });
+    run.demand(
+        "both messages must be stored, without a used attempt",
+        "SELECT count(*) = 2 FROM inbox.inbox_messages WHERE attempts = 0",
+    );
+}
+
 /// Only the takes fail. If that postponed their messages, the service would look healthy for ever.
 pub fn a_broken_take_is_noticed(example: Example, edition: Edition) {
     let run = &mut Run::new(example, edition, cluster().port());
-    run.execute(
-        "DO $$ DECLARE take oid; BEGIN
-             FOR take IN SELECT oid FROM pg_proc WHERE proname IN ('inbox_take', 'inbox_take_batch') LOOP
-                 EXECUTE format('CREATE OR REPLACE FUNCTION %s(%s) RETURNS %s LANGUAGE plpgsql AS %L',
-                     take::regproc, pg_get_function_arguments(take), pg_get_function_result(take),
-                     'BEGIN RAISE internal_error USING MESSAGE = ''bad magic number''; END');
-             END LOOP;
-         END $$",
-    );
+    break_functions(run, "inbox_take(_batch)?", "internal_error");
     let message = [first("broken")];
     expect_error(run, "deliver", &message[0], "the take has raised XX000");
     run.expect_nothing_left();

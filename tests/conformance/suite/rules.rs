@@ -97,6 +97,7 @@ const CASES: &[Case] = cases! {
     10: Calls(complete::cancelled_take, TWO) if Complete;
     10: Calls(refusals::a_full_disk_uses_no_attempt, TWO) if Complete;
     10: Own(refusals::a_broken_take_is_noticed);
+    10: Own(refusals::lack_of_memory_uses_an_attempt_only_in_the_handler);
     11: Calls(complete::error_has_its_causes, ONE) if Complete;
     11: Calls(complete::error_keeps_its_characters, ONE) if Complete;
     11: Work(work::error_text_in_another_encoding);
@@ -110,6 +111,7 @@ const CASES: &[Case] = cases! {
     14: Calls(values::headers_and_key, TWO) if Complete;
     14: Calls(values::lone_surrogate_in_a_header, ONE) if Complete && Surrogates;
     14: Calls(values::values_in_put, ONE) if Complete;
+    14: Own(values::text_payloads_in_other_encodings);
     15: Calls(values::numbers_as_ids, TWO) if DynamicTypes;
     15: Calls(values::object_as_payload, ONE) if DynamicTypes;
     16: Calls(complete::put, ALL) if Complete;

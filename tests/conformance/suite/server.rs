@@ -88,6 +88,12 @@ impl Edition {
         self.copy(&TEMPLATES, "LATIN1")
     }
 
+    /// Does the same without an encoding: the server neither checks nor converts texts.
+    pub fn sql_ascii_database(self) -> Database {
+        static TEMPLATES: Templates = [OnceLock::new(), OnceLock::new()];
+        self.copy(&TEMPLATES, "SQL_ASCII")
+    }
+
     /// Does the same on another server.
     pub fn database_on(self, server: &Cluster) -> Database {
         self.install(Database::bare_on(server))

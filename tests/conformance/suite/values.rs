@@ -8,6 +8,7 @@ use crate::{
     driver::{Example, Trait},
     message::{Message, hex, steps},
     run::{MAX_ATTEMPTS, Run},
+    server::{Edition, cluster},
 };
 
 /// Returns the message as a client stores it, if `bad` in its texts stands for these bytes.
@@ -157,6 +158,22 @@ pub fn text_payloads(run: &mut Run, consumer: &str) {
             .iter()
             .for_each(|it| run.insist("deliver_text", it));
         run.expect(consumer, &messages);
+    }
+}
+
+/// The payload passes through the inbox's table: after a failure, and behind one.
+pub fn text_payloads_in_other_encodings(example: Example, edition: Edition) {
+    for database in [edition.latin1_database(), edition.sql_ascii_database()] {
+        let run = &mut Run::on(database, example, cluster().port());
+        let messages = steps("arrival", "Zoë").map(|it| Message {
+            payload: Some("Zoë 🙂".into()),
+            ..it
+        });
+        run.plan(&messages[1], "raise", 1);
+        for (message, outcome) in messages.iter().zip(["processed", "retry", "not_taken"]) {
+            run.expect_outcome("deliver_text", message, outcome);
+        }
+        run.expect("arrival", &messages);
     }
 }
 
