@@ -9,6 +9,7 @@ mod begin;
 mod calls;
 #[allow(deprecated)]
 mod commit;
+mod concurrency;
 mod consumer;
 mod drivers;
 #[allow(deprecated)]

@@ -49,6 +49,7 @@ pub enum Trait {
     /// Its `process_batch` follows W35 and W37. That of the Rust client's old API has a handler of its own.
     AdaptiveBatches,
     LongDelays,
+    Concurrency,
 }
 
 impl Trait {
@@ -68,6 +69,7 @@ impl Trait {
             "parser" => Self::Parser,
             "batches" => Self::Batches,
             "long_delays" => Self::LongDelays,
+            "concurrency" => Self::Concurrency,
             _ => panic!("there is no trait {name}"),
         }
     }
@@ -102,7 +104,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 impl Example {
     pub fn has(self, wanted: Trait) -> bool {
         const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays batches";
-        const PYTHON: &str = "dynamic_types signals fork";
+        const PYTHON: &str = "dynamic_types signals fork concurrency";
         const RUST: &str = "raw_connection cancellation long_delays batches";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
@@ -117,7 +119,7 @@ impl Example {
             Self::SqlalchemySync => &[PACKAGE, PYTHON, "escaping_connection commit_callbacks"],
             Self::Typescript => &[
                 PACKAGE,
-                "dynamic_types signals escaping_connection cancellation",
+                "dynamic_types signals escaping_connection cancellation concurrency",
             ],
             Self::Spring => &[
                 PACKAGE,
@@ -125,7 +127,7 @@ impl Example {
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
             Self::RustOrYours => &[RUST, "one_connection"],
-            Self::RustSqlx | Self::RustTokioPostgres => &[RUST],
+            Self::RustSqlx | Self::RustTokioPostgres => &[RUST, "concurrency"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],

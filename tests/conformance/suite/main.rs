@@ -8,6 +8,7 @@ mod batches;
 mod cases;
 mod catching_up;
 mod complete;
+mod concurrency;
 mod contention;
 mod driver;
 mod handlers;

@@ -5,6 +5,7 @@ use std::slice;
 use inbox_test_support::wait_for;
 
 use crate::{
+    concurrency::CONCURRENCY,
     driver::{Example, Trait},
     message::{Message, steps},
     refusals::expect_error,
@@ -65,7 +66,17 @@ pub fn a_silent_connection_is_replaced(example: Example, edition: Edition) {
     });
 }
 
-/// The primary vanishes without closing its sockets, while `process` has a broker's message.
+/// Repeats all messages until `process_batch` returns.
+fn insist_on_a_batch(run: &mut Run, messages: &[Message]) {
+    let has_returned = (0..10).any(|_| {
+        messages.iter().for_each(|it| run.insist("queue", it));
+        run.answer("deliver_batch", &messages[0]).starts_with("ok")
+    });
+    assert!(has_returned, "`deliver_batch` fails again and again");
+}
+
+/// The primary vanishes without closing its sockets, while `process` has a broker's message. With `concurrency`, the
+/// last failover meets two tasks of `process_batch` instead.
 pub fn process_survives_a_silent_failover(example: Example, edition: Edition) {
     /// The SQLSTATE with which the server ends a session.
     const TERMINATED: &str = "57P01";
@@ -74,6 +85,7 @@ pub fn process_survives_a_silent_failover(example: Example, edition: Edition) {
         ("PGPORT", &*relay.port.to_string()),
         ("INBOX_LEASE", "1"),
         ("INBOX_TIMEOUT", "5"),
+        (CONCURRENCY, "2"),
     ];
     let run = &mut Run::with_all(edition.database(), example, &variables);
     for (context, fault, last_words, attempts) in [
@@ -81,18 +93,23 @@ pub fn process_survives_a_silent_failover(example: Example, edition: Edition) {
         ("in-the-handler", "disconnect", TERMINATED, 1),
         ("in-commit", "disconnect_at_commit", TERMINATED, 0),
     ] {
-        let message = [first(context)];
-        run.insist("drain", &message[0]);
+        let mut messages = vec![first(context)];
+        run.insist("drain", &messages[0]);
         until_the_pool_is_open(run);
-        run.plan(&message[0], fault, 1);
+        run.plan(&messages[0], fault, 1);
         relay.fail_over_at(last_words);
-        run.insist("deliver", &message[0]);
+        if context == "in-commit" && example.has(Trait::Concurrency) {
+            messages.push(first("beside"));
+            insist_on_a_batch(run, &messages);
+        } else {
+            run.insist("deliver", &messages[0]);
+        }
         assert!(relay.has_silenced());
         run.demand(
             "only the handler's `timeout` may use an attempt",
-            &format!("NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE attempts > {attempts})"),
+            &format!("NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE idempotence_id = '{context}/1' AND attempts > {attempts})"),
         );
-        run.expect(CONSUMER, &message);
+        run.expect(CONSUMER, &messages);
         run.interruptions = 0;
     }
 }

@@ -168,9 +168,14 @@ impl Process {
         line.ok()
     }
 
+    /// Returns `None` if the process has ended.
+    pub fn send(&mut self, line: &str) -> Option<()> {
+        writeln!(self.child.stdin.as_ref()?, "{line}").ok()
+    }
+
     /// Returns the answer, or `None` if the process has ended.
     pub fn ask(&mut self, line: &str) -> Option<String> {
-        writeln!(self.child.stdin.as_ref()?, "{line}").ok()?;
+        self.send(line)?;
         self.read_line()
     }
 }

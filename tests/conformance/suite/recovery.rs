@@ -10,6 +10,7 @@ use std::{
 use throwaway_cluster::Cluster;
 
 use crate::{
+    concurrency::CONCURRENCY,
     driver::{Example, Trait},
     message::{Message, step},
     process::PATIENCE,
@@ -29,7 +30,7 @@ const NEARLY_NOTHING: usize = 2;
 enum Reader {
     Process,
     Put,
-    /// `process_batch` with all that the broker has, and workers with a `batch_size`.
+    /// `process_batch` with all that the broker has, with `concurrency` if the client has it, and workers with a `batch_size`.
     Batches,
 }
 
@@ -219,9 +220,13 @@ fn recovers(example: Example, edition: Edition, reader: Reader) {
     let server = start_cluster();
     let port = server.port().to_string();
     let batch_size = if reader == Reader::Batches { "50" } else { "1" };
-    let settings = [("PGPORT", &*port), ("INBOX_BATCH_SIZE", batch_size)];
+    let settings = [
+        ("PGPORT", &*port),
+        ("INBOX_BATCH_SIZE", batch_size),
+        (CONCURRENCY, "16"),
+    ];
     let mut run = Run::with_all(edition.database_on(&server), example, &settings);
-    // The capacity then depends little on what else the machine does. A batch must stay within its 50 ms.
+    // The capacity then depends little on what else the machine does. Only messages within 50 ms lead to batches.
     run.slow_down_transactions(if reader == Reader::Batches {
         0.02
     } else {

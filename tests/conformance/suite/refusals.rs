@@ -16,13 +16,13 @@ const WAYS: [(&str, &str); 3] = [
     ("disconnect", "the connection was lost"),
 ];
 
-fn refuse(run: &mut Run, what: &str, how: &str) {
+pub fn refuse(run: &mut Run, what: &str, how: &str) {
     run.execute(&format!(
         "INSERT INTO refusal VALUES ('{what}', '{how}'); SELECT setval('refusals', 0)"
     ));
 }
 
-fn accept(run: &mut Run) {
+pub fn accept(run: &mut Run) {
     run.execute("DELETE FROM refusal");
 }
 
@@ -143,7 +143,7 @@ pub fn invalid_message_is_not_kept(run: &mut Run, consumer: &str) {
     accept(run);
 }
 
-fn until_refused(run: &mut Run, what: &str) {
+pub fn until_refused(run: &mut Run, what: &str) {
     run.wait_for(what, |run| run.holds("SELECT last_value > 0 FROM refusals"));
 }
 

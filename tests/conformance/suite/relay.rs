@@ -106,6 +106,8 @@ fn serve(mut client: &TcpStream, server_port: u16, number: usize, state: &State)
             while let Ok(length @ 1..) = server.read(&mut buffer) {
                 let answer = &buffer[..length];
                 if state.has_vanished(number, answer) {
+                    // The new primary has none of this session's locks.
+                    let _ = server.shutdown(Shutdown::Both);
                     return;
                 }
                 if client.write_all(answer).is_err() {

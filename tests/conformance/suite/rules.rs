@@ -12,7 +12,7 @@ use inbox_test_support::Database;
 use crate::{
     batch_comparison,
     batches::{self, BATCHES},
-    cases, catching_up, complete,
+    cases, catching_up, complete, concurrency,
     driver::{Example, Trait, Trait::*},
     handlers, leases, lifecycle,
     message::CONSUMERS,
@@ -184,6 +184,11 @@ const CASES: &[Case] = cases! {
     40: Own(standby::the_shutdown_timeout_cancels_no_commit);
     41: Calls(batches::a_swallowed_lock_timeout_loses_no_write, PLAIN) if Batches;
     41: Calls(batches::the_first_slow_handler_ends_its_batch, PLAIN) if AdaptiveBatches;
+    42: Own(concurrency::contexts_overlap_and_stay_whole) if Concurrency;
+    42: Own(concurrency::batches_overlap) if Concurrency && Batches;
+    42: Own(concurrency::nothing_starts_after_an_error) if Concurrency;
+    42: Own(concurrency::a_small_pool_is_only_slower) if Concurrency;
+    42: Quick(concurrency::sixteen_tasks_do_not_outrun_the_workers) if Concurrency;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

@@ -1,0 +1,128 @@
+//! What the conformance suite cannot see of `concurrency`: tasks, spans, cancellation and the pool's timeout.
+
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use bb8_postgres::PostgresConnectionManager;
+use deadpool_postgres::Pool;
+use inbox_test_support::wait_for;
+use sequential_inbox_client::{Message, consumer::Outcome};
+use tokio::{task::block_in_place, time::sleep};
+use tokio_postgres::{NoTls, Transaction};
+use tracing::{Instrument, Span, info_span, instrument::WithSubscriber};
+use tracing_subscriber::{Registry, registry::LookupSpan};
+
+use crate::{
+    consumer::inbox,
+    setting::{Inbox, stream},
+};
+
+type Counter = Arc<AtomicUsize>;
+
+fn block_until(what: &str, condition: impl Fn() -> bool) {
+    block_in_place(|| wait_for(what, || condition().then_some(())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_run_on_several_threads_in_the_span_of_the_caller() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, started: Counter) -> Result<()> {
+        started.fetch_add(1, SeqCst);
+        block_until("the other handler", || started.load(SeqCst) == 2);
+        let outermost = Span::with_subscriber(&Span::current(), |(id, subscriber)| {
+            let span = subscriber.downcast_ref::<Registry>()?.span(id)?;
+            Some(span.scope().last()?.name())
+        });
+        ensure!(outermost.flatten() == Some("poll"));
+        Ok(())
+    }
+    let (database, messages) = (Inbox::with_stream(), stream(2, 2));
+    let consumer = inbox(database.pool(3))
+        .consumer("stream", handler, Counter::default())
+        .concurrency(2);
+    let call = async {
+        consumer
+            .process_batch(&messages)
+            .instrument(info_span!("poll"))
+            .await
+    };
+    let outcomes = call.with_subscriber(Registry::default()).await;
+    assert_eq!(outcomes.unwrap(), [Outcome::Processed; 2]);
+    assert_eq!(consumer.process_batch(&[]).await.unwrap(), []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dropped_call_ends_its_handlers_and_starts_no_others() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, started: Counter) -> Result<()> {
+        started.fetch_add(1, SeqCst);
+        pending().await
+    }
+    let (database, started) = (Inbox::with_stream(), Counter::default());
+    let consumer = inbox(database.pool(5))
+        .consumer("stream", handler, started.clone())
+        .concurrency(2);
+    let call = tokio::spawn(async move { consumer.process_batch(&stream(8, 4)).await });
+    block_until("two handlers", || started.load(SeqCst) == 2);
+    call.abort();
+    block_until("the tasks to end", || Arc::strong_count(&started) == 1);
+    assert_eq!(started.load(SeqCst), 2);
+    assert_eq!(database.count("inbox_claims"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_pool_keeps_a_connection_for_others() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, pool: Pool) -> Result<()> {
+        Ok(pool.get().await?.batch_execute("SELECT").await?)
+    }
+    let database = Inbox::with_stream();
+    let pool = database.pool(3);
+    let consumer = inbox(pool.clone())
+        .consumer("stream", handler, pool)
+        .concurrency(16)
+        .timeout(Duration::from_secs(60));
+    assert_eq!(
+        consumer.process_batch(&stream(6, 6)).await.unwrap(),
+        [Outcome::Processed; 6]
+    );
+}
+
+/// Others hold the pool's connections: at first all, and then all but one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timeout_of_the_pool_is_an_error_only_if_no_task_has_a_connection() {
+    type Bb8 = bb8::Pool<PostgresConnectionManager<NoTls>>;
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, pool: Bb8) -> Result<()> {
+        // Both tasks of the first call time out, and one of the second.
+        while pool.state().statistics.get_timed_out < 3 {
+            sleep(Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+    let (database, messages) = (Inbox::with_stream(), stream(4, 4));
+    let manager = PostgresConnectionManager::new(database.database().dsn().parse().unwrap(), NoTls);
+    let builder = Bb8::builder()
+        .max_size(3)
+        .min_idle(3)
+        .test_on_check_out(false)
+        .connection_timeout(Duration::from_millis(200));
+    let pool = builder.build(manager).await.unwrap();
+    let consumer = inbox(pool.clone())
+        .consumer("stream", handler, pool.clone())
+        .concurrency(2);
+    let mut held = Vec::new();
+    for _ in 0..3 {
+        held.push(pool.get().await.unwrap());
+    }
+    let error = consumer.process_batch(&messages).await.unwrap_err();
+    assert!(error.to_string().contains("Timed out"), "{error}");
+    held.pop();
+    assert_eq!(
+        consumer.process_batch(&messages).await.unwrap(),
+        [Outcome::Processed; 4]
+    );
+}
