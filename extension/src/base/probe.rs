@@ -340,15 +340,20 @@ impl Row<'_> {
         (!is_null).then_some(value)
     }
 
+    /// Returns the transaction that has written the row, or `None` if it is this one.
+    pub fn committed_writer(&self) -> Option<u32> {
+        let writer = self.system_column(pg_sys::MinTransactionIdAttributeNumber);
+        // SAFETY: reads the state of this transaction.
+        let is_own = unsafe { pg_sys::TransactionIdIsCurrentTransactionId(writer.into()) };
+        (!is_own).then_some(writer)
+    }
+
     /// Returns the page of the row, or `None` if this transaction has written it.
     pub fn committed_page(&self) -> Option<pg_sys::BlockNumber> {
-        let writer = self.system_column(pg_sys::MinTransactionIdAttributeNumber);
+        self.committed_writer()?;
         // SAFETY: a row of a table has a place.
-        unsafe {
-            let is_own = pg_sys::TransactionIdIsCurrentTransactionId(writer.into());
-            let place = (*self.slot).tts_tid.ip_blkid;
-            (!is_own).then_some(u32::from(place.bi_hi) << 16 | u32::from(place.bi_lo))
-        }
+        let place = unsafe { (*self.slot).tts_tid.ip_blkid };
+        Some(u32::from(place.bi_hi) << 16 | u32::from(place.bi_lo))
     }
 
     /// Whether another transaction may be deleting the row: whether its system column `xmax` is not

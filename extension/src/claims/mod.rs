@@ -4,4 +4,5 @@ mod filter;
 mod new;
 mod packed;
 mod ring;
+mod run_names;
 pub mod store;

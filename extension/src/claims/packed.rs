@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 use pgrx::{Uuid, pg_sys};
 use sha2::{Digest, Sha256};
 
+use super::run_names::{self, Names};
 use crate::base::probe::{Key, Row, Table};
 use crate::base::spi::Db;
 use crate::base::tables::{BY_KEY, RETURNED, RUN_NAMES, RUNS};
@@ -21,15 +22,14 @@ struct Run {
     id: i64,
     generation: i64,
     pages: i64,
-    /// `None`: it may have any claim name.
-    names: Option<Vec<String>>,
+    names: Names,
     table: OnceCell<Fast<Table>>,
 }
 
 impl Run {
     fn may_have(&self, name: &str) -> bool {
         let names = self.names.as_ref();
-        names.is_none_or(|names| names.iter().any(|it| it == name))
+        names.is_none_or(|names| names.contains(name))
     }
 
     fn contains(&self, db: &Db, hash: &[u8; HASH]) -> Fast<bool> {
@@ -91,7 +91,8 @@ impl<'a> Packed<'a> {
         // This snapshot is newer than the list. But the names of a run never change, and its id is not reused while the ring is locked.
         Table::open(db, &RUN_NAMES)?.read(BY_KEY, [], |row| {
             let id = i64::from(row.get::<i32>(c"id")?);
-            runs.iter_mut().find(|run| run.id == id)?.names = row.get(c"names");
+            let run = runs.iter_mut().find(|run| run.id == id)?;
+            run.names = run_names::read(row, id, run.generation);
             None::<()>
         });
         Ok(Self { db, runs, salt })

@@ -107,6 +107,38 @@ fn g1_the_extension_needs_the_index_only_for_pages_that_have_moved() {
 }
 
 #[test]
+fn g1_the_extension_decodes_the_names_of_a_run_again_only_if_its_row_has_changed() {
+    const OTHERS: &str =
+        "UPDATE inbox_claim_run SET names = ARRAY(SELECT md5(generate_series(1, 199)::text))";
+    const ADD: &str = "UPDATE inbox_claim_run SET names = names || '{billing}'";
+    let database = Database::new();
+    Inbox::new(&database).fill(3);
+    let session = &mut Session::new(&database);
+    let is_new = |session: &mut Session, id: &str| -> bool {
+        session.value("SELECT inbox_claim('billing', $1::text)", &[&id])
+    };
+    // A run that does not list the name is not searched, so the result shows which list the session has used.
+    database.execute(OTHERS);
+    session.run("BEGIN");
+    assert!(is_new(session, "1"));
+    database.execute(ADD);
+    assert!(!is_new(session, "2"));
+
+    let toast = "SELECT pg_stat_get_xact_blocks_fetched(reltoastrelid) FROM pg_class WHERE relname = 'inbox_claim_run'";
+    let blocks: i64 = session.value(toast, &[]);
+    assert!(blocks > 0);
+    assert!(is_new(session, "new"));
+    assert_eq!(session.value::<i64>(toast, &[]), blocks);
+
+    // Both of these versions have the same transaction id.
+    session.run(OTHERS);
+    assert!(is_new(session, "3"));
+    session.run(ADD);
+    assert!(!is_new(session, "4"));
+    session.rollback();
+}
+
+#[test]
 fn g1_a_matching_fingerprint_makes_no_duplicate() {
     in_both_editions(|edition| {
         let database = edition.database(cluster());

@@ -1,0 +1,44 @@
+//! Caches the claim names of the packed runs. Decoding long lists would cost several times as much as the rest of a take.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use crate::base::probe::Row;
+
+/// `None`: the run may have any claim name.
+pub type Names = Option<Rc<BTreeSet<String>>>;
+
+/// Tells apart the rows that `inbox_claim_run` has had for one id. A committed transaction leaves at most one of them visible.
+#[derive(Clone, Copy, PartialEq)]
+struct Version {
+    writer: u32,
+    /// Transaction ids wrap around.
+    generation: i64,
+}
+
+thread_local! {
+    /// By the id of the run. Ids are reused, so this stays small.
+    static KNOWN: RefCell<BTreeMap<i64, (Version, Names)>> = RefCell::default();
+}
+
+/// Returns the names in this row of `inbox_claim_run`.
+pub fn read(row: &Row, id: i64, generation: i64) -> Names {
+    let Some(writer) = row.committed_writer() else {
+        return decode(row);
+    };
+    let version = Version { writer, generation };
+    match KNOWN.with_borrow(|known| known.get(&id).cloned()) {
+        Some((known, names)) if known == version => names,
+        _ => {
+            let names = decode(row);
+            KNOWN.with_borrow_mut(|known| known.insert(id, (version, names.clone())));
+            names
+        }
+    }
+}
+
+fn decode(row: &Row) -> Names {
+    let names = row.get::<Vec<String>>(c"names")?;
+    Some(Rc::new(names.into_iter().collect()))
+}
