@@ -39,6 +39,9 @@ BEGIN
     THEN
         RETURN false;
     END IF;
+    -- Two housekeepers have both read the filter above, so each TRUNCATE would wait for the other's lock. Only one gets
+    -- this lock, which does not conflict with readers. The other gives way, and its error releases what it has locked.
+    LOCK TABLE @extschema@._inbox_filter IN SHARE UPDATE EXCLUSIVE MODE NOWAIT;
     TRUNCATE @extschema@._inbox_filter;
     INSERT INTO @extschema@._inbox_filter (page)
     SELECT timestamptz_send(ring.sealed_at) || int4send(h.pages) || int4send(h.page)

@@ -204,3 +204,22 @@ fn g9_it_packs_an_id_that_has_no_form_in_utf8() {
         assert!(!inbox.is(claim) && inbox.is(r"SELECT inbox_claim('billing', E'caf\x8d')"));
     }
 }
+
+/// Both have found the filter outdated, and so hold a lock that is in the way of the other's TRUNCATE.
+#[test]
+fn one_of_two_housekeepers_gives_way_at_the_filter() {
+    let database = Database::new();
+    Inbox::new(&database).fill(5);
+    // The first must still be waiting when the second arrives, however slow the machine is.
+    database.execute("ALTER FUNCTION _inbox_write_filter SET lock_timeout = '100s'");
+    let write = |it: &mut Session| it.value::<bool>("SELECT _inbox_write_filter()", &[]);
+    let mut first = Session::new(&database);
+    thread::scope(|scope| {
+        let mut second = Session::new(&database);
+        second.run("BEGIN; TABLE _inbox_filter");
+        let first = blocked(scope, &database, &mut first, write);
+        assert!(!write(&mut second));
+        second.commit();
+        assert!(first.join().unwrap());
+    });
+}
