@@ -4,16 +4,20 @@
 
 -- Reads all stored messages once. What a worker has polled counts as ready or waiting, but not towards their ages, and
 -- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
+--
+-- An INCOMING message counts as waiting, as in the views. But it waits only for a poll, so it ages like a ready one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
         WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
-            SELECT m.kind, m.name, m.message_type, m.status, count(*),
+            SELECT m.kind, m.name, m.message_type,
+                CASE WHEN m.status = 'waiting' AND m.next_attempt_at IS NOT NULL THEN 'incoming' ELSE m.status END,
+                count(*),
                 min(greatest(m.next_attempt_at, m.state_changed_at)) FILTER (
                     WHERE coalesce(m.leased_until, m.lease_expired_at) IS NULL AND (
-                        m.status NOT IN ('ready', 'overdue') OR NOT EXISTS (
+                        m.next_attempt_at IS NULL OR m.status = 'retry' OR NOT EXISTS (
                             SELECT FROM @extschema@.sequenced_message l
                             WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
                               AND (l.state = 'READY') IS TRUE))),
@@ -33,6 +37,7 @@ BEGIN
             FROM stored s
             JOIN (VALUES
                 ('waiting', 'waiting', 'sequential_inbox_messages', 'sequential_inbox_oldest_waiting_seconds'),
+                ('incoming', 'waiting', 'sequential_inbox_messages', 'sequential_inbox_oldest_ready_seconds'),
                 ('ready', 'ready', 'sequential_inbox_messages', 'sequential_inbox_oldest_ready_seconds'),
                 ('retry', NULL, 'sequential_inbox_scheduled_retries', 'sequential_inbox_oldest_overdue_seconds'),
                 ('overdue', NULL, 'sequential_inbox_scheduled_retries', 'sequential_inbox_oldest_overdue_seconds'),
@@ -69,7 +74,8 @@ BEGIN
     RETURN QUERY
         SELECT v.metric, jsonb_build_object('sequence', s.name), (
             SELECT count(*)::double precision FROM @extschema@.sequence_instance i
-            WHERE i.name = s.name AND i.state = v.state AND i.retain_until <= v.until)
+            WHERE i.name = s.name AND i.state = v.state AND i.retain_until <= v.until
+              AND i.state IN ('OPEN', 'EXPIRED'))     -- implies the predicate of sequence_instance_by_expiry
         FROM @extschema@.sequence_type s
         CROSS JOIN LATERAL (VALUES
             ('sequential_inbox_instances_open', 'OPEN', 'infinity'),

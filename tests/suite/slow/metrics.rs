@@ -88,6 +88,36 @@ fn a_leased_message_does_not_count_as_unfetched() {
     });
 }
 
+#[test]
+fn a_put_during_a_handler_counts_as_unfetched_until_the_next_poll() {
+    in_both_editions(|edition| {
+        let (database, role) = monitored(edition);
+        database.execute(
+            "SELECT inbox_declare_sequence('line', ordering => 'arrival');
+             SELECT inbox_put('line', '1', 'c', '');
+             SELECT inbox_poll('line', lease => '1 hour')",
+        );
+        let mut handler = database.observer();
+        handler
+            .batch_execute("BEGIN; SELECT inbox_take('line', '1', 'c', '')")
+            .unwrap();
+        database.execute(
+            "SELECT inbox_put('line', '2', 'c', '');
+             UPDATE sequenced_message SET state_changed_at = state_changed_at - interval '2 days'
+             WHERE state = 'INCOMING'",
+        );
+        let condition = "name ~ 'oldest' AND value > 0";
+        let days = || samples(&database, &role, "round(value / 86400)", condition);
+        assert_eq!(days(), [""; 0], "a worker has the context");
+        handler
+            .batch_execute("SELECT inbox_done(); COMMIT")
+            .unwrap();
+        assert_eq!(days(), ["oldest_ready_seconds sequence=line 2"]);
+        database.execute("SELECT inbox_poll('line', lease => '1 hour')");
+        assert_eq!(days(), [""; 0]);
+    });
+}
+
 /// These are the inputs of the critical alerts, and of `SequentialInboxLeaseExpired`.
 #[test]
 fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
