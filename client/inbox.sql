@@ -74,6 +74,15 @@ BEGIN
     -- error shows it. This file has no question mark, because some drivers take each one for a parameter.
     FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
 
+-- Limits every wait for a lock from here on, because consumers queue behind the locks that an upgrade already has.
+-- locks.sql cannot take all of them in advance: LOCK refuses a sequence, which each reader of pg_sequences holds.
+DO $$
+BEGIN
+    PERFORM set_config('inbox_install.callers_lock_timeout', current_setting('lock_timeout'), true);
+    IF current_setting('lock_timeout') = '0' THEN
+        PERFORM set_config('lock_timeout', '5s', true);
+    END IF;
+END $$;
 -- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
 -- with this.
 DO $$
@@ -768,9 +777,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
--- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
--- rest. A call that has waited for the upgrade goes on in its old body. If that would be wrong with the new version of
--- an internal function, give it a new name, so that the call fails and is repeated.
+-- and ends with it when the views and triggers have let go of the rest. standalone/version.sql says what must be kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -831,7 +838,7 @@ BEGIN
     END IF;
 END $$;
 -- Locks all tables and views before an upgrade changes any, or gives up. Consumers queue behind a lock that we wait
--- for, so the wait must end, also if a dump or a handler does not.
+-- for, so the wait must end, also if a dump or a handler does not. All locks share the limit of timeout-before.sql.
 --
 -- An operator's query locks a public view first, and the consumers' calls begin with sequence_instance and
 -- sequence_type. With these in front, both wait for us without holding anything that we need. If a session does hold
@@ -839,7 +846,7 @@ END $$;
 DO $$
 DECLARE
     own_timeout text := current_setting('lock_timeout');
-    deadline    timestamptz := clock_timestamp() + coalesce(nullif(own_timeout, '0'), '5s')::interval;
+    deadline    timestamptz := clock_timestamp() + own_timeout::interval;
     relations   regclass[] := ARRAY(
         SELECT o.id FROM @extschema@._inbox_objects() o WHERE o.kind IN ('TABLE', 'VIEW')
         ORDER BY (o.kind = 'VIEW' AND o.name ^@ 'inbox_') DESC,
@@ -880,13 +887,22 @@ BEGIN
     END LOOP;
     PERFORM set_config('lock_timeout', own_timeout, true);
 END $$;
--- The same version may run again while consumers work, so it only replaces its functions.
+-- Consumers keep running, so an upgrade replaces each function in place. Dropping one would harm a healthy message:
+--
+--     1. A take waits for a table that the upgrade has locked, in the middle of several internal functions.
+--     2. The upgrade drops one of them, creates it again with another oid, and commits.
+--     3. The take fails with XX000, "cache lookup failed for function", which a client counts as an attempt.
+--
+-- Only those that are no longer listed go first, because an old overload would make calls ambiguous.
 DO $$
 BEGIN
     IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
         RETURN;
-    ELSIF @extschema@.inbox_version() <> '0.11.0' THEN
+    ELSIF string_to_array(@extschema@.inbox_version(), '.')::integer[] < '{0,7}' THEN
+        -- Results and names of parameters have changed since then, which CREATE OR REPLACE refuses.
         PERFORM @extschema@._inbox_drop_internals(keep => '{}');
+    ELSE
+        PERFORM @extschema@._inbox_drop_internals(keep => ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
     END IF;
 END $$;
 
@@ -1061,9 +1077,10 @@ ALTER TABLE @extschema@.sequence_instance
     ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
 -- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
--- not imply the predicate.
-CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until)
-    WHERE state IS NOT NULL;
+-- not imply the predicate. It lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
+CREATE INDEX IF NOT EXISTS sequence_instance_by_expiry ON @extschema@.sequence_instance (name, state, retain_until)
+    WHERE state IN ('OPEN', 'CLOSED', 'EXPIRED');
+DROP INDEX IF EXISTS @extschema@.sequence_instance_expiry;     -- of 0.10.0
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
@@ -1084,7 +1101,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
 COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
     'position ordering: positions before next_position that were not processed';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
-COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
+COMMENT ON INDEX @extschema@.sequence_instance_by_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (
@@ -12196,6 +12213,8 @@ BEGIN
         PERFORM @extschema@._inbox_insert_plain_claim(repeat(chr(1), 3) || stored.type, stored.key);
     END LOOP;
 END $$;
+-- The rest of the caller's transaction, such as a migration, has its own lock_timeout again.
+SELECT set_config('lock_timeout', current_setting('inbox_install.callers_lock_timeout'), true);
 $script$, '@extschema@', target),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))

@@ -161,9 +161,10 @@ ALTER TABLE @extschema@.sequence_instance
     ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
 -- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
--- not imply the predicate.
-CREATE INDEX IF NOT EXISTS sequence_instance_expiry ON @extschema@.sequence_instance (name, state, retain_until)
-    WHERE state IS NOT NULL;
+-- not imply the predicate. It lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
+CREATE INDEX IF NOT EXISTS sequence_instance_by_expiry ON @extschema@.sequence_instance (name, state, retain_until)
+    WHERE state IN ('OPEN', 'CLOSED', 'EXPIRED');
+DROP INDEX IF EXISTS @extschema@.sequence_instance_expiry;     -- of 0.10.0
 DROP INDEX IF EXISTS @extschema@.sequence_instance_state;     -- of 0.4.0
 COMMENT ON TABLE @extschema@.sequence_instance IS
     'Sequence instances, one for each sequence and context; deleting one deletes its claims and messages';
@@ -184,7 +185,7 @@ COMMENT ON COLUMN @extschema@.sequence_instance.processed_ahead IS
 COMMENT ON COLUMN @extschema@.sequence_instance.skipped_positions IS
     'position ordering: positions before next_position that were not processed';
 COMMENT ON SEQUENCE @extschema@.sequence_instance_id_seq IS 'ids of sequence_instance: the odd numbers';
-COMMENT ON INDEX @extschema@.sequence_instance_expiry IS
+COMMENT ON INDEX @extschema@.sequence_instance_by_expiry IS
     'finds the instances of a sequence that expire, or can be deleted, first';
 
 CREATE TABLE IF NOT EXISTS @extschema@.sequential_inbox_idempotence (

@@ -32,9 +32,7 @@ LANGUAGE sql STABLE AS $$
 $$;
 
 -- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
--- so an internal function can change in any way. It also ends with this, when the views and triggers have let go of the
--- rest. A call that has waited for the upgrade goes on in its old body. If that would be wrong with the new version of
--- an internal function, give it a new name, so that the call fails and is repeated.
+-- and ends with it when the views and triggers have let go of the rest. standalone/version.sql says what must be kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -74,6 +74,7 @@ BEGIN
     -- error shows it. This file has no question mark, because some drivers take each one for a parameter.
     FOREACH statement IN ARRAY string_to_array(regexp_replace(replace($script$
 
+@include sql/upgrade/timeout-before.sql
 @include sql/install/snapshot.sql
 @include sql/install/inventory.list
 @include sql/install/foreign.sql
@@ -81,6 +82,7 @@ BEGIN
 @include sql/standalone.list
 @include sql/standalone/access.sql
 @include sql/upgrade/rows.sql
+@include sql/upgrade/timeout-after.sql
 $script$, '@extschema@', target),
 replace('; *(--[^~]*){0,1}~+(--|ALTER|COMMENT|CREATE|DO|DROP|INSERT|REVOKE|SELECT)', '~', chr(10)),
         chr(1) || chr(92) || '2', 'g'), chr(1))

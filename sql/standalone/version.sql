@@ -1,10 +1,19 @@
--- The same version may run again while consumers work, so it only replaces its functions.
+-- Consumers keep running, so an upgrade replaces each function in place. Dropping one would harm a healthy message:
+--
+--     1. A take waits for a table that the upgrade has locked, in the middle of several internal functions.
+--     2. The upgrade drops one of them, creates it again with another oid, and commits.
+--     3. The take fails with XX000, "cache lookup failed for function", which a client counts as an attempt.
+--
+-- Only those that are no longer listed go first, because an old overload would make calls ambiguous.
 DO $$
 BEGIN
     IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
         RETURN;
-    ELSIF @extschema@.inbox_version() <> '@CARGO_VERSION@' THEN
+    ELSIF string_to_array(@extschema@.inbox_version(), '.')::integer[] < '{0,7}' THEN
+        -- Results and names of parameters have changed since then, which CREATE OR REPLACE refuses.
         PERFORM @extschema@._inbox_drop_internals(keep => '{}');
+    ELSE
+        PERFORM @extschema@._inbox_drop_internals(keep => ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));
     END IF;
 END $$;
 

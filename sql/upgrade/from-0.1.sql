@@ -1,6 +1,7 @@
 -- Upgrades the extension from 0.1.0 and 0.2.0, whose tables were different.
 SET LOCAL search_path TO pg_catalog, pg_temp;
 
+@include sql/upgrade/timeout-before.sql
 @include sql/install/snapshot.sql
 @include sql/upgrade/before.sql
 @include sql/install/inventory.list
@@ -18,3 +19,5 @@ SELECT @extschema@._inbox_run_outside_script(format(
 FROM @extschema@._inbox_grants() g
 WHERE g.target = 'TABLE @extschema@.sequenced_message' AND g.privilege = 'SELECT'
   AND NOT has_table_privilege(g.grantee, '@extschema@.buffered_message', 'SELECT');
+
+@include sql/upgrade/timeout-after.sql

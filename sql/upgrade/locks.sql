@@ -1,5 +1,5 @@
 -- Locks all tables and views before an upgrade changes any, or gives up. Consumers queue behind a lock that we wait
--- for, so the wait must end, also if a dump or a handler does not.
+-- for, so the wait must end, also if a dump or a handler does not. All locks share the limit of timeout-before.sql.
 --
 -- An operator's query locks a public view first, and the consumers' calls begin with sequence_instance and
 -- sequence_type. With these in front, both wait for us without holding anything that we need. If a session does hold
@@ -7,7 +7,7 @@
 DO $$
 DECLARE
     own_timeout text := current_setting('lock_timeout');
-    deadline    timestamptz := clock_timestamp() + coalesce(nullif(own_timeout, '0'), '5s')::interval;
+    deadline    timestamptz := clock_timestamp() + own_timeout::interval;
     relations   regclass[] := ARRAY(
         SELECT o.id FROM @extschema@._inbox_objects() o WHERE o.kind IN ('TABLE', 'VIEW')
         ORDER BY (o.kind = 'VIEW' AND o.name ^@ 'inbox_') DESC,

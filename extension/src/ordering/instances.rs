@@ -18,7 +18,7 @@ static CREATE_INSTANCE: Statement = Statement::new(
      RETURNING id",
     &[TEXTOID, TEXTOID, INTERVALOID, INT8OID, BOOLOID],
 );
-/// IS TRUE keeps the planner from the index `sequence_instance_expiry`, in which it would read all open instances.
+/// IS TRUE keeps the planner from the index `sequence_instance_by_expiry`, in which it would read all open instances.
 static LOCK_INSTANCE: Statement = Statement::new(
     "UPDATE {s}sequence_instance i SET next_position = i.next_position OPERATOR(pg_catalog.+) 1 \
      WHERE i.id OPERATOR(pg_catalog.=) $1 AND (i.state OPERATOR(pg_catalog.=) 'OPEN') IS TRUE \

@@ -115,5 +115,9 @@ INSERT INTO sequence_instance (name, context_id, retain_until) SELECT 'lines', l
 EXECUTE slow_lines('after');
 ROLLBACK;
 
+-- PostgreSQL 19 removes IS NOT NULL on a NOT NULL column, so such a predicate would keep no query from its index.
+SELECT i.indexrelid::regclass FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnotnull
+    WHERE strpos(pg_get_expr(i.indpred, i.indrelid), format('(%I IS NOT NULL)', a.attname)) > 0;
+
 ALTER TABLE sequence_instance RESET (autovacuum_enabled);
 SELECT * FROM inbox_check();

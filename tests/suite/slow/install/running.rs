@@ -13,7 +13,7 @@ use inbox_test_support::{
 };
 use postgres::{Client, Error};
 
-use super::support::{EXTENSION, Release, installed, released_extensions, released_files};
+use super::support::{EXTENSION, Release, installed, lines, released_extensions, released_files};
 
 const DECLARE: &str = "SELECT inbox_declare_sequence('line', ordering => 'arrival')";
 /// What the clients' `install` sends.
@@ -52,6 +52,57 @@ fn g13_an_upgrade_gives_up_behind_a_dump_and_lets_consumers_go_on() {
         assert_eq!(upgrader.value::<String>("SHOW lock_timeout", &[]), "0");
         upgrader.commit();
     }
+}
+
+/// The upgrade from 0.9.0 replaces a sequence, after it has locked all tables.
+#[test]
+fn g13_an_upgrade_gives_up_behind_a_reader_of_sequences() {
+    let releases = released_extensions().chain(released_files(INBOX_SQL));
+    for release in releases.filter(|it| it.version == "0.9.0") {
+        let database = installed(&release.install);
+        let [mut upgrader, mut reader] = [(); 2].map(|()| Session::new(&database));
+        reader.run("BEGIN; TABLE pg_sequences");
+        upgrader.run("SET statement_timeout = '100s'");
+        assert_eq!(sqlstate(upgrader.query(release.upgrade, &[])), "55P03");
+    }
+}
+
+/// Clients count a failed take as an attempt. Each session has made its call before, so it waits inside cached plans.
+#[test]
+fn g13_no_call_fails_because_it_has_waited_for_inbox_sql() {
+    const CALLS: [&str; 8] = [
+        "inbox_take('plain', '#', NULL, 'x'), inbox_done()",
+        "inbox_take('line', '#', '#', 'x'), inbox_done()",
+        "inbox_take_batch('line', '{#}', '{#}', '{x}'), inbox_done()",
+        "inbox_put('line', '#', '#', 'x')",
+        "inbox_postpone('line', '#', '#', 'x', delay => '0')",
+        "inbox_record_failure('line', '#', '#', 'x')",
+        "inbox_poll('line')",
+        "inbox_housekeeping()",
+    ];
+    let [_, release] = latest();
+    let database = installed(&format!("{}; {DECLARE}", release.install));
+    let call = |number: usize, id: &str| {
+        format!("SELECT {}", CALLS[number]).replace('#', &format!("{id}-{number}"))
+    };
+    let mut sessions = CALLS.map(|_| Session::new(&database));
+    for (number, session) in sessions.iter_mut().enumerate() {
+        session.run(&call(number, "before"));
+    }
+    let functions =
+        "SELECT oid || ' ' || proname FROM pg_proc WHERE pronamespace = 'inbox'::regnamespace";
+    let before = lines(&database, functions);
+    thread::scope(|scope| {
+        let mut upgrader = Session::new(&database);
+        upgrader.run(&format!("BEGIN; {}", release.upgrade));
+        for (number, session) in sessions.iter_mut().enumerate() {
+            let call = call(number, "during");
+            blocked(scope, &database, session, move |it| it.run(&call));
+        }
+        upgrader.commit();
+    });
+    let dropped = &before - &lines(&database, functions);
+    assert!(dropped.is_empty(), "a call may be running {dropped:?}");
 }
 
 /// The put waits for the upgrade, which waits for the handler, which waits for its put.
@@ -119,7 +170,7 @@ fn g13_an_upgrade_lets_go_instead_of_deadlocking() {
     }
 }
 
-/// Its time would grow with the backlog, and consumers wait meanwhile.
+/// Its time would grow with the backlog, and consumers wait meanwhile. It reads each instance once, for a new index.
 #[test]
 fn g13_an_upgrade_from_the_latest_release_reads_no_stored_message() {
     for release in latest() {
@@ -128,8 +179,10 @@ fn g13_an_upgrade_from_the_latest_release_reads_no_stored_message() {
         let mut upgrader = Session::new(&database);
         upgrader.run(&format!("BEGIN; {}", release.upgrade));
         let read = "SELECT sum(seq_tup_read + idx_tup_fetch)::bigint FROM pg_stat_xact_user_tables
-                    WHERE relname IN ('sequenced_message', 'sequence_instance', 'sequential_inbox_idempotence')";
+                    WHERE relname IN ('sequenced_message', 'sequential_inbox_idempotence')";
         assert_eq!(upgrader.value::<i64>(read, &[]), 0);
+        let scans = "SELECT seq_scan + idx_scan FROM pg_stat_xact_user_tables WHERE relname = 'sequence_instance'";
+        assert_eq!(upgrader.value::<i64>(scans, &[]), 1);
         upgrader.commit();
     }
 }
