@@ -27,8 +27,14 @@ use tokio::{
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
-/// A shutdown waits for the records that have been fetched, so they are only one batch.
-const BATCH_SIZE: usize = 50;
+/// A shutdown waits for the records of one poll.
+const POLL_SIZE: usize = 500;
+/// How many orders of a poll are handled at once.
+const CONCURRENCY: usize = 16;
+/// They process retries, and the records that have waited for them.
+const WORKERS: usize = 4;
+/// One more connection polls for the workers.
+const POOL_SIZE: usize = CONCURRENCY + WORKERS + 1;
 
 /// Processes records until the token is cancelled. After an error, start the program again: Kafka
 /// continues with the first record that has not been processed.
@@ -37,7 +43,7 @@ async fn receive(
     orders: &Consumer<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let mut batches = kafka.stream().ready_chunks(BATCH_SIZE);
+    let mut batches = kafka.stream().ready_chunks(POLL_SIZE);
     while let Some(Some(batch)) = stop.run_until_cancelled(batches.next()).await {
         let mut records = Vec::new();
         for record in batch {
@@ -162,14 +168,15 @@ async fn main() -> Result<(), HandlerError> {
     }
 
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
-    let pool = Pool::builder(manager).max_size(6).build()?;
+    let pool = Pool::builder(manager).max_size(POOL_SIZE).build()?;
     let records: StreamConsumer = settings()?.create()?;
     records.subscribe(&[&env::var("TOPIC")?])?;
     let orders = Inbox::new(pool)
         .consumer("orders", reserve, ())
-        .batch_size(BATCH_SIZE);
-    // Four workers process retries and the records that have waited for them.
-    let workers = async { Ok(orders.work(4, stop.cancelled()).await?) };
+        .concurrency(CONCURRENCY)
+        .batch_size(50)
+        .timeout(Duration::from_secs(20));
+    let workers = async { Ok(orders.work(WORKERS, stop.cancelled()).await?) };
     tokio::try_join!(workers, receive(&records, &orders, &stop))?;
     Ok(())
 }

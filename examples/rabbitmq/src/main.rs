@@ -27,8 +27,14 @@ use tokio::time::sleep;
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
-/// A shutdown waits for the deliveries that are being processed, so they are only one batch.
-const BATCH_SIZE: usize = 50;
+/// A shutdown waits for the deliveries of one poll.
+const POLL_SIZE: u16 = 500;
+/// How many orders of a poll are handled at once.
+const CONCURRENCY: usize = 16;
+/// They process retries, and the messages that have waited for their predecessors.
+const WORKERS: usize = 4;
+/// One more connection polls for the workers.
+const POOL_SIZE: usize = CONCURRENCY + WORKERS + 1;
 
 /// Declares the queue, and one for the messages that it cannot deliver.
 pub async fn declare(channel: &Channel) -> lapin::Result<()> {
@@ -59,9 +65,12 @@ pub async fn consume(
     inbox: &Inbox<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    let orders = inbox.consumer("orders", book, ()).batch_size(BATCH_SIZE);
-    // Four workers process retries and the messages that have waited for their predecessors.
-    let workers = async { Ok(orders.work(4, stop.cancelled()).await?) };
+    let orders = inbox
+        .consumer("orders", book, ())
+        .concurrency(CONCURRENCY)
+        .batch_size(50)
+        .timeout(Duration::from_secs(20));
+    let workers = async { Ok(orders.work(WORKERS, stop.cancelled()).await?) };
     tokio::try_join!(workers, receive(&channel, &orders, stop))?;
     Ok(())
 }
@@ -71,11 +80,13 @@ async fn receive(
     orders: &Consumer<Pool>,
     stop: &CancellationToken,
 ) -> Result<(), HandlerError> {
-    // The next batch arrives while one is processed.
-    channel.basic_qos(100, BasicQosOptions::default()).await?;
+    // The next poll arrives while one is processed.
+    channel
+        .basic_qos(2 * POLL_SIZE, BasicQosOptions::default())
+        .await?;
     let (options, arguments) = (BasicConsumeOptions::default(), FieldTable::default());
     let deliveries = channel.basic_consume("orders".into(), "".into(), options, arguments);
-    let mut batches = deliveries.await?.ready_chunks(BATCH_SIZE);
+    let mut batches = deliveries.await?.ready_chunks(POLL_SIZE.into());
     while let Some(batch) = stop.run_until_cancelled(batches.next()).await {
         let batch = batch.ok_or("the queue was deleted")?;
         let deliveries = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -149,7 +160,7 @@ async fn book(db: &mut Transaction<'_>, message: &Message<'_>, (): ()) -> Result
 async fn main() -> Result<(), HandlerError> {
     tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
-    let pool = Pool::builder(manager).max_size(6).build()?;
+    let pool = Pool::builder(manager).max_size(POOL_SIZE).build()?;
     let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
 
     let stop = CancellationToken::new();

@@ -68,6 +68,8 @@ fn spring() {
     let world = &mut World::start(&CLUSTER, Example::Spring, 1);
     retries_in_order(world);
     leaves_records_to_its_successor(world, Signal::SIGTERM);
+    world.start_instance();
+    world.verify();
     dead_letters_bad_records(world);
     stops_gracefully(world);
 }
@@ -75,9 +77,11 @@ fn spring() {
 fn follow(language: Language) {
     let _servers = share_servers();
     let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);
+    world.orders = 100; // each partition gets several
     world.start_instance();
     retries_in_order(world);
     leaves_records_to_its_successor(world, Signal::SIGINT);
+    catches_up_concurrently(world);
     faults::read_only(world);
     world.verify();
     dead_letters_bad_records(world);
@@ -87,21 +91,36 @@ fn follow(language: Language) {
 /// `send` includes duplicates, and its first message needs the product 1.
 fn retries_in_order(world: &mut World) {
     world.execute("DELETE FROM stock WHERE sku = 1");
-    world.send(120);
+    world.send(2 * world.orders);
     world.wait("all offsets", |it| it.topic.is_acknowledged().then_some(()));
     assert_eq!(stored(world), ["order-0/1", "order-0/2"]);
     world.execute(&format!("INSERT INTO stock VALUES (1, {STOCK})"));
     world.verify();
 }
 
-/// It stops during an outage. If it had acknowledged the record that it was repeating, that would be lost.
+/// It stops during an outage. If it had acknowledged the records that it was repeating, they would be lost.
 fn leaves_records_to_its_successor(world: &mut World, signal: Signal) {
     faults::while_read_only(world, |world| {
         world.wait_for_log("will be repeated", 1);
         world.instances[0].signal(signal);
         expect_clean_exit(world);
     });
+}
+
+/// The first poll of a backlog has several keys, whose handlers all reach a lock. Nothing is stored, so none is a worker's.
+fn catches_up_concurrently(world: &mut World) {
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
     world.start_instance();
+    let overlap = format!(
+        "SELECT count(*) > 1 FROM pg_stat_activity WHERE {} = ANY (pg_blocking_pids(pid))",
+        holder.pid()
+    );
+    world.wait("two handlers at once", |world| {
+        assert_eq!(stored(world), [""; 0], "a handler has timed out alone");
+        world.value::<bool>(&overlap).then_some(())
+    });
+    drop(holder);
     world.verify();
 }
 

@@ -21,7 +21,7 @@ use world::World;
 
 static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let builder = Cluster::builder().fsync(false);
-    builder.setting("max_connections", "200").start().unwrap()
+    builder.setting("max_connections", "500").start().unwrap()
 });
 
 /// The test that restarts the servers has them for itself.
