@@ -1,4 +1,4 @@
-//! The database of the Kafka service, and what its inbox costs after two weeks.
+//! The database of the Kafka services, and what its inbox costs after two weeks.
 //!
 //! Two such inboxes would not fit into memory, so the editions take turns in one.
 
@@ -18,17 +18,20 @@ pub(crate) const DATABASE: &str = "aged";
 pub(crate) const EDITIONS: [(&str, &str); 2] =
     [("`inbox.sql`", INBOX_SQL), ("extension", EXTENSION)];
 
-/// The claim names of the two streams.
-const NAMES: [&str; 2] = ["\u{1}batches", "\u{1}single"];
+/// The claim names of the streams.
+const NAMES: [&str; 3] = ["\u{1}batches", "\u{1}orders", "\u{1}single"];
 
 const UPDATE: &str = "ALTER EXTENSION sequential_inbox UPDATE";
+
+/// The guides' stream and tables. The Spring service shares their table `stock`.
+const MIGRATION: &str = include_str!(concat!(env!("OUT_DIR"), "/rust/orders.sql"));
 
 const SET_UP: &str = "
 SELECT inbox_declare_sequence('single', ordering => 'arrival');
 SELECT inbox_declare_sequence('batches', ordering => 'arrival');
 CREATE TABLE public.seen (consumer text, id text, at timestamptz DEFAULT now(), PRIMARY KEY (consumer, id));
 CREATE TABLE public.effect (serial bigserial, context text, number bigint);
-CREATE TABLE public.stock (sku integer PRIMARY KEY, available bigint) WITH (fillfactor = 50);
+ALTER TABLE stock SET (fillfactor = 50);
 INSERT INTO stock SELECT generate_series(0, 99999), 1000000;
 ANALYZE stock;
 ";
@@ -48,7 +51,10 @@ pub(crate) fn create(
     let path = format!("ALTER DATABASE {database} SET search_path = inbox, public");
     server.connect()?.execute(&path)?;
     let mut session = server.connect_to(database)?;
-    session.execute(&format!("CREATE SCHEMA inbox; {installation}; {SET_UP}"))?;
+    session.execute(&format!("CREATE SCHEMA inbox; {installation}"))?;
+    session.execute(&format!(
+        "SET LOCAL search_path = public, inbox; {MIGRATION}; {SET_UP}"
+    ))?;
     Ok(session)
 }
 
@@ -77,6 +83,12 @@ pub(crate) fn switch(session: &mut Session, installation: &str) -> anyhow::Resul
         _ => {}
     }
     session.execute("SELECT _inbox_write_filter()")
+}
+
+/// Forgets the ids of earlier rounds, so that each begins with the same tables.
+pub(crate) fn forget_rounds(session: &mut Session) -> anyhow::Result<()> {
+    let current = session.number("SELECT generation % 3 FROM inbox_claim_ring")?;
+    session.execute(&format!("TRUNCATE seen, inbox_claim_{current}"))
 }
 
 /// Takes one edition's half of the ids with this prefix. Returns two cells: the messages a second, and the blocks read for each.

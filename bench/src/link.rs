@@ -1,104 +1,119 @@
-//! A TCP proxy that puts the server a millisecond away, and counts round trips.
+//! A TCP proxy that puts the server a millisecond away.
+//!
+//! It shares the cores with what is measured, so two threads serve all connections. One reads, and forwards the responses.
+//! The other delays the requests, because tokio's timers are only precise to a millisecond.
 
 use std::{
-    io::{self, Read, Write},
-    net::{Shutdown, TcpListener, TcpStream},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
-        mpsc,
-    },
+    io,
+    sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
 };
 
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream, tcp::OwnedWriteHalf},
+    runtime::{self, Handle, Runtime},
+    sync::Mutex,
+};
+
 const DELAY: Duration = Duration::from_millis(1);
 
-/// It accepts connections until the program ends.
+/// It relays until it is dropped.
 pub(crate) struct Link {
     pub(crate) port: u16,
-    round_trips: Arc<AtomicU64>,
+    _runtime: Runtime,
+}
+
+/// Several can be in transit at the same time, as on a real network.
+struct Request {
+    arrival: Instant,
+    bytes: Vec<u8>,
+    server: Arc<Mutex<OwnedWriteHalf>>,
 }
 
 impl Link {
     pub(crate) fn to(server_port: u16) -> io::Result<Self> {
-        let listener = TcpListener::bind(("127.0.0.1", 0))?;
+        let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_io()
+            .build()?;
+        let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
         let port = listener.local_addr()?.port();
-        let round_trips = Arc::default();
-        let counter = Arc::clone(&round_trips);
-        thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                let counter = Arc::clone(&counter);
-                thread::spawn(move || relay(&client, server_port, &counter));
+        let (requests, in_transit) = mpsc::channel();
+        runtime.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(relay(client, server_port, requests.clone()));
             }
         });
-        Ok(Self { port, round_trips })
-    }
-
-    /// Counts the requests that followed a response. Pipelined requests count once.
-    pub(crate) fn round_trips(&self) -> u64 {
-        self.round_trips.load(SeqCst)
+        let handle = runtime.handle().clone();
+        thread::spawn(move || deliver(in_transit, &handle));
+        Ok(Self {
+            port,
+            _runtime: runtime,
+        })
     }
 }
 
-fn relay(client: &TcpStream, server_port: u16, round_trips: &AtomicU64) -> io::Result<()> {
-    let mut server = &TcpStream::connect(("127.0.0.1", server_port))?;
+async fn relay(
+    client: TcpStream,
+    server_port: u16,
+    requests: mpsc::Sender<Request>,
+) -> anyhow::Result<()> {
+    let server = TcpStream::connect(("127.0.0.1", server_port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
-    let is_answered = &AtomicBool::new(true);
-    // The queue lets pipelined requests travel at the same time, as on a real network.
-    let (send, in_transit) = mpsc::channel();
-    thread::scope(|scope| {
-        scope.spawn(move || {
-            read_until_closed(client, |request| {
-                round_trips.fetch_add(is_answered.swap(false, SeqCst).into(), SeqCst);
-                send.send((Instant::now() + DELAY, request.to_vec()))
-                    .is_ok()
-            });
-        });
-        scope.spawn(move || {
-            read_until_closed(server, |response| {
-                is_answered.store(true, SeqCst);
-                { client }.write_all(response).is_ok()
-            });
-            client.shutdown(Shutdown::Both)
-        });
-        for (arrival, request) in in_transit {
-            thread::sleep(arrival.saturating_duration_since(Instant::now()));
-            server.write_all(&request)?;
-        }
-        server.shutdown(Shutdown::Both)
-    })
+    let (mut from_client, mut to_client) = client.into_split();
+    let (mut from_server, to_server) = server.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+    let to_server = Arc::new(Mutex::new(to_server));
+    let mut buffer = vec![0; 1 << 16];
+    while let length @ 1.. = from_client.read(&mut buffer).await? {
+        requests.send(Request {
+            arrival: Instant::now() + DELAY,
+            bytes: buffer[..length].to_vec(),
+            server: Arc::clone(&to_server),
+        })?;
+    }
+    Ok(())
 }
 
-fn read_until_closed(mut from: &TcpStream, mut forward: impl FnMut(&[u8]) -> bool) {
-    let mut buffer = vec![0; 1 << 16];
-    while let Ok(length @ 1..) = from.read(&mut buffer)
-        && forward(&buffer[..length])
-    {}
+fn deliver(in_transit: mpsc::Receiver<Request>, runtime: &Handle) {
+    for Request {
+        arrival,
+        bytes,
+        server,
+    } in in_transit
+    {
+        thread::sleep(arrival.saturating_duration_since(Instant::now()));
+        // If the server has closed the connection, the client learns that from its next read.
+        let _ = runtime.block_on(server.blocking_lock().write_all(&bytes));
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::{
+        io::{self, Read, Write},
+        net::{TcpListener, TcpStream},
+        time::Instant,
+    };
+
+    use super::{DELAY, Link};
 
     #[test]
-    fn pipelined_requests_are_one_delayed_round_trip() -> io::Result<()> {
+    fn a_request_is_delayed_and_arrives_before_the_end_of_its_connection() -> io::Result<()> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let link = Link::to(listener.local_addr()?.port())?;
         let mut client = TcpStream::connect(("127.0.0.1", link.port))?;
         let (mut server, _) = listener.accept()?;
-        for round_trips in 1..=3 {
-            for _ in 0..2 {
-                let sent = Instant::now();
-                client.write_all(b"q")?;
-                server.read_exact(&mut [0])?;
-                assert!(sent.elapsed() >= DELAY);
-            }
-            server.write_all(b"a")?;
-            client.read_exact(&mut [0])?;
-            assert_eq!(link.round_trips(), round_trips);
-        }
+        server.write_all(b"a")?;
+        client.read_exact(&mut [0])?;
+        let sent = Instant::now();
+        client.write_all(b"q")?;
+        drop(client);
+        assert_eq!(io::read_to_string(server)?, "q");
+        assert!(sent.elapsed() >= DELAY);
         Ok(())
     }
 }

@@ -6,15 +6,16 @@ mod aging;
 mod compare;
 mod document;
 mod growth;
+mod guides;
 mod kafka;
 mod link;
-mod network;
+mod program;
 mod queue;
 mod server;
 mod service;
 mod single;
 mod sustained;
-mod workers;
+mod topic;
 mod workload;
 
 use std::thread;
@@ -27,7 +28,7 @@ use crate::server::Server;
 /// Compares the speed of sequential_inbox with hand-written SQL.
 #[derive(Debug, Parser)]
 struct Options {
-    /// Run only these benchmarks, for example single,network
+    /// Run only these benchmarks, for example single,guides
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
 
@@ -56,18 +57,17 @@ struct Options {
 type Benchmark = fn(&Server) -> anyhow::Result<String>;
 
 /// Each gets a new server, which has no autovacuum or checkpoint left over from the one before.
-const SEPARATE: [(&str, Benchmark); 5] = [
+const SEPARATE: [(&str, Benchmark); 3] = [
     ("single", single::table),
-    ("network", network::table),
     ("queue", queue::table),
-    ("workers", workers::slow_handler),
     ("growth", growth::many_claims),
 ];
 
 /// These share a server, so that the inbox is aged once. The last one changes its runs.
-const AGED: [(&str, Benchmark); 4] = [
+const AGED: [(&str, Benchmark); 5] = [
     ("upgrade", aged::upgrade),
     ("aged", aged::lookups),
+    ("guides", guides::table),
     ("kafka", kafka::tables),
     ("sustained", sustained::table),
 ];
@@ -76,7 +76,7 @@ const AGED: [(&str, Benchmark); 4] = [
 fn current_name(name: &str) -> &str {
     match name {
         "claims" | "receive" | "orders" | "inbox.sql" => "single",
-        "batches" | "client" => "network",
+        "batches" | "client" | "network" | "workers" => "guides",
         "backlog" => "queue",
         "rotation" => "growth",
         "latency" => "sustained",

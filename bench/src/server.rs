@@ -35,6 +35,7 @@ impl Server {
                 )
                 .setting("wal_level", "minimal") // does not log the aging
                 .setting("max_wal_senders", "0")
+                .setting("track_commit_timestamp", "on") // times the services of the guides
         } else {
             // No checkpoint disturbs a short measurement.
             cluster

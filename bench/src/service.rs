@@ -107,14 +107,10 @@ impl Service {
         })
     }
 
-    /// Switches the edition, and forgets the ids of earlier rounds, so that each begins with the same tables.
+    /// Switches the edition, and forgets the ids of earlier rounds.
     pub(crate) fn switch(&mut self, installation: &str) -> anyhow::Result<()> {
         self.ask("stop")?;
-        let current = self
-            .session
-            .number("SELECT generation % 3 FROM inbox_claim_ring")?;
-        self.session
-            .execute(&format!("TRUNCATE seen, inbox_claim_{current}"))?;
+        aged::forget_rounds(&mut self.session)?;
         aged::switch(&mut self.session, installation)?;
         self.ask("start").map(drop)
     }

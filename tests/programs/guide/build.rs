@@ -1,5 +1,5 @@
 //! Copies the programs out of the manual, and out of the crate's documentation. The
-//! Kafka example has this build script too, because its tests run the services of the guides.
+//! Kafka example and the benchmark have this build script too, because they run the services of the guides.
 
 use std::{env, error::Error, fs, path::PathBuf};
 
