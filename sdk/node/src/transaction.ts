@@ -15,6 +15,17 @@ function commitFor(client: PoolClient & { connectionParameters?: PoolConfig }): 
   return client.connectionParameters?.query_timeout ? { text: "COMMIT", query_timeout: MAX_TIMER_MS } : "COMMIT";
 }
 
+/**
+ * The server can end a session so soon that pg reads the error together with the login's last reply. The pool has
+ * removed its listener by then, and ours comes only after an await, so the error would end the process.
+ */
+function guardHandover(client: PoolClient): void {
+  const leaveToFirstQuery = (): void => {};
+  client.on("error", leaveToFirstQuery);
+  setImmediate(() => client.off("error", leaveToFirstQuery));
+}
+
+const guardedPools = new WeakSet<Pool>();
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
 
@@ -59,8 +70,10 @@ export class Transaction {
   readonly #onReady = ({ status }: { status: string }): void => void (this.#status = this.#status === "I" ? "I" : status);
 
   static async connect(database: Database): Promise<Transaction> {
+    const { pool } = database;
+    if (!guardedPools.has(pool)) guardedPools.add(pool.on("connect", guardHandover));
     try {
-      return new Transaction(database, await database.pool.connect());
+      return new Transaction(database, await pool.connect());
     } catch (error) {
       outages.add(Object(error));
       throw error;

@@ -57,6 +57,15 @@ test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BE
   assert.deepEqual([await consumer.process({ id: "m" }), sent], ["retry", ["BEGIN", "COMMIT", "ROLLBACK", "BEGIN", "COMMIT"]]);
 });
 
+test("a session that ends right after its login does not end the process", async (t) => {
+  const own = new pg.Pool({ connectionString });
+  t.after(() => own.end());
+  // Like a further message in the same packet, this comes before any promise is resolved.
+  own.once("acquire", ({ connection }) => process.nextTick(() => connection.emit("errorMessage", new Error("terminating connection"))));
+  await new Consumer(own, "billing", book).put({ id: "m" });
+  assert.deepEqual(await stored(), [0]);
+});
+
 test("a handler's own write in a read-only transaction is its failure", async () => {
   const consumer = billing((db, message) => db.query("SET TRANSACTION READ ONLY").then(() => book(db, message)));
   assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["retry", [1]]);
