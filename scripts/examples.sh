@@ -9,4 +9,4 @@ load_setup
 
 scripts/setup/examples.sh
 export EXAMPLES_BUILD=$target/examples
-RUST_TEST_THREADS=$conformance_threads exec cargo test --workspace --exclude="$extension" --all-features --test conformance -- "$@"
+RUST_TEST_THREADS=$conformance_threads exec cargo test "${core_crates[@]}" --test conformance -- "$@"

@@ -33,6 +33,7 @@ jobs:
       CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v4
+        with: { fetch-depth: 0 } # the released clients are built from the history
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Debian 12 has only PostgreSQL 15 and Node 18, so make gets newer ones from conda-forge.

@@ -2,7 +2,6 @@
 # Upgrades inbox.sql while the released Python and Node packages take a message with max_attempts 1 (G13). They count a
 # failed take as an attempt, so any error would make a dead letter. The packages are built from the git history.
 
-# shellcheck source=scripts/lib/common.sh
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 . scripts/lib/on-server.sh
@@ -18,7 +17,7 @@ database=released_clients_$$
 drop_database() { on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" 2>/dev/null; }
 trap 'rm -rf "$folder"; drop_database' EXIT
 
-install_packages() (
+install_clients() (
     git archive "$commit" | tar --extract --directory="$folder"
     cd "$folder"
     python3 -m venv venv
@@ -37,6 +36,6 @@ check() {
     say "ok $1 $version: a message that has waited for the upgrade is processed"
 }
 
-install_packages
+install_clients
 check python "$folder/venv/bin/python" $programs/consumer.py
 check node env NODE_PATH="$folder/node_modules" node $programs/consumer.cjs

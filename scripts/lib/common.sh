@@ -124,7 +124,7 @@ load_setup() {
 
 # build_programs NAME…: compiles these Rust programs into target/debug. scripts/test.sh has done so for its scripts, which
 # would otherwise wait for cargo's lock while it compiles something else.
-build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet --workspace --exclude="$extension" --all-features "${@/#/--bin=}"; }
+build_programs() { [ "${PROGRAMS_BUILT:-no}" = yes ] || cargo build --quiet "${core_crates[@]}" "${@/#/--bin=}"; }
 
 # Whether tests are repeated with the other edition, and with more versions. `make test` and `make test-more` say no.
 with_repeats() { [ "${REPEATS:-yes}" != no ]; }
