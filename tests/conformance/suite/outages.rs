@@ -57,7 +57,12 @@ pub fn a_silent_connection_is_replaced(example: Example, edition: Edition) {
     work::expect(run, &messages[..3]);
 
     let logged = run.driver.process.log().len();
-    silence_a_pooled_connection(run, &relay);
+    if example == Example::RustSqlx {
+        // The next packet may be the pool's own ping of a returned connection. Only a poll names the consumer.
+        relay.silence_at("arrival");
+    } else {
+        silence_a_pooled_connection(run, &relay);
+    }
     wait_for("a poll", || relay.has_silenced().then_some(()));
     store(run, &messages[3..], 0);
     work::expect(run, &messages[3..]);
