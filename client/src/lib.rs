@@ -1,6 +1,6 @@
-// Its programs need both drivers.
+// Its programs need all three drivers.
 #![cfg_attr(
-    any(not(doctest), all(feature = "sqlx", feature = "tokio-postgres")),
+    any(not(doctest), all(feature = "sqlx", feature = "sync")),
     doc = include_str!("../README.md")
 )]
 #![forbid(unsafe_code)]

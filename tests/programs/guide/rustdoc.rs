@@ -37,6 +37,17 @@ fn a_failed_claim_runs_again_and_then_never() -> anyhow::Result<()> {
 }
 
 #[test]
+fn the_blocking_claim_reserves_once() -> anyhow::Result<()> {
+    let database = Database::as_in_the_readme();
+    database.execute("CREATE TABLE stock AS SELECT 5 AS pieces");
+    for id in ["evt-1", "evt-2", "evt-1"] {
+        reserve_blocking(&mut database.observer(), id)?;
+    }
+    assert_eq!(database.value::<i32>("TABLE stock"), 3);
+    Ok(())
+}
+
+#[test]
 fn the_consumer_books_a_message_once() -> anyhow::Result<()> {
     let database = Database::as_in_the_readme();
     database.execute("CREATE TABLE booking (amount integer)");
