@@ -113,10 +113,11 @@ slow_inbox() {
 services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
 
 clients() {
-    suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
     suite "sdk/spring" scripts/sdk/spring.sh test
     suite "sdk/python" scripts/sdk/python.sh test
     suite "sdk/node" scripts/sdk/node.sh test
+    # Its leases last only seconds, so it comes last, when the brokers no longer need the CPUs.
+    suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
 }
 
 second_tier() {
