@@ -119,7 +119,7 @@ fn turns(server: &Server) -> impl Iterator<Item = (usize, usize)> {
 }
 
 /// The JIT compilers need tens of thousands of messages. After a switch of editions, each connection must plan its statements, and
-/// after the popular rows, the batches must grow again.
+/// after the hot rows, the batches must grow again.
 fn warm_up(service: &mut Service, side: usize, seconds: usize) -> anyhow::Result<()> {
     let (topic, _) = SIDES[side];
     service
@@ -203,7 +203,7 @@ pub(crate) fn tables(server: &Server) -> anyhow::Result<String> {
         "
 The inbox has {millions:.0} million packed ids. The hand-written table begins each round empty.
 
-| edition | | backlog, messages/s | ratio | against an empty inbox | with {POPULAR} popular rows | ratio | p95 at {RATE} messages/s |
+| edition | | backlog, messages/s | ratio | messages/s in an empty inbox | with {POPULAR} hot rows | ratio | p95 at {RATE} messages/s |
 |---|---|--:|--:|--:|--:|--:|--:|
 "
     );
@@ -216,11 +216,7 @@ The inbox has {millions:.0} million packed ids. The hand-written table begins ea
             )?;
             if uses_inbox(side) {
                 let empty = columns.empty.fastest(side)?.rate;
-                write!(
-                    text,
-                    " {:.2} of {empty:.0}",
-                    columns.backlog.fastest(side)?.rate / empty
-                )?;
+                write!(text, " {empty:.0}")?;
             }
             writeln!(
                 text,

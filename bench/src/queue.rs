@@ -185,7 +185,7 @@ pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
     let ratio = |own: &Costs, other: &Costs| median_ratio(&cost(own, 3), &cost(other, 3));
     let mut table = format!(
         "
-| µs/message, {few} stored | put | poll | take | total | ratio | growth at {many} | the same, claims packed |
+| µs/message, {few} stored | put | poll | take | total | ratio | cost factor with 10 times as many | the same, with packed claims |
 |---|--:|--:|--:|--:|--:|--:|--:|
 "
     );
