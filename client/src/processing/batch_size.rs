@@ -84,12 +84,13 @@ impl BatchSize {
     pub(crate) fn after_batch(&self, window: Window, messages: usize, took: Duration) {
         let mut size = lock(&self.0);
         size.falls = 0;
-        if window != size.window {
-            return;
+        if took <= FAST_BATCH && messages >= size.get() {
+            let next = size.current + 1.0;
+            size.set(next);
+        } else if window == size.window {
+            let next = size.fitting(messages, took);
+            size.set(next);
         }
-        let has_room = took <= FAST_BATCH && messages >= size.get();
-        let next = size.fitting(messages, took) + f64::from(has_room);
-        size.set(next);
     }
 
     /// Takes the number of messages that the batch has reached. Returns `true` once, when batches keep failing.
@@ -204,11 +205,11 @@ mod tests {
             size.after_failed_batch(before_the_stall, 20, FAST_BATCH);
         }
         size.after_batch(before_the_stall, 20, 10 * SLOW);
-        size.after_batch(before_the_stall, 20, FAST_BATCH);
         assert_eq!(size.get(), 14);
 
         let before_it_grew = size.window();
-        assert_eq!(after(size, 1, 1), 15);
+        size.after_batch(before_the_stall, 20, FAST_BATCH);
+        assert_eq!(size.get(), 15, "a batch that the stall has missed counts");
         size.after_failed_batch(before_it_grew, 14, FAST_BATCH);
         assert_eq!(size.get(), 10);
     }

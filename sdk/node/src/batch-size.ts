@@ -25,7 +25,7 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
-  /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch change nothing. */
+  /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch only raise it. */
   get epoch(): number {
     return this.#epoch;
   }
@@ -36,8 +36,7 @@ export class BatchSize {
 
   afterBatch(epoch: number, ms: number, count: number): void {
     this.#falls = 0;
-    if (epoch !== this.#epoch) return;
-    if (ms > SLOW_MS) this.#set(this.#fitting(ms, count));
+    if (ms > SLOW_MS && epoch === this.#epoch) this.#set(this.#fitting(ms, count));
     else if (ms <= FAST_BATCH_MS && count >= this.current) this.#set(this.#size + 1);
   }
 

@@ -10,7 +10,7 @@ class BatchSize:
     """Threads share it without a lock: a lost update does no harm.
 
     One stall fails all running batches, but must shrink the size only once. Each decrease therefore begins a new
-    `generation`, and a batch that began in an earlier one leaves the size alone.
+    `generation`, and a batch that began in an earlier one can only raise the size.
     """
 
     def __init__(self, start: float, most: int) -> None:
@@ -31,8 +31,10 @@ class BatchSize:
 
     def after_batch(self, messages: int, seconds: float, generation: int) -> None:
         self.falls = 0
-        if generation == self.generation:
-            self.set(self.fitting(messages, seconds) + (seconds <= FAST_BATCH_SECONDS and messages >= self.messages()))
+        if seconds <= FAST_BATCH_SECONDS and messages >= self.messages():
+            self.set(self.value + 1)
+        elif generation == self.generation:
+            self.set(self.fitting(messages, seconds))
 
     def after_failed_batch(self, reached: int, seconds: float, generation: int) -> None:
         if generation == self.generation:

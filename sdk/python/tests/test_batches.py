@@ -94,6 +94,9 @@ def test_the_size_follows_failures_and_times() -> None:
     assert size.value == approx(4.2) and size.messages() == 4
     size.after_failed_batch(3, 0.3, size.generation)
     assert size.value == approx(1.4)
+    size.after_batch(4, 9, size.generation - 1)
+    size.after_batch(4, 0, size.generation - 1)
+    assert size.value == approx(2.4)
 
 
 def test_batches_that_keep_failing_are_seldom_tried() -> None:

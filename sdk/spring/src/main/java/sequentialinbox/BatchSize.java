@@ -34,7 +34,7 @@ final class BatchSize {
         return size < SMALLEST ? 1 : (int) size;
     }
 
-    /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch change nothing. */
+    /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch only raise it. */
     synchronized long epoch() {
         return epoch;
     }
@@ -45,7 +45,8 @@ final class BatchSize {
 
     synchronized void afterBatch(long beganIn, int count, long millis) {
         falls = 0;
-        if (beganIn == epoch) set(millis <= FAST_BATCH_MILLIS && count >= (int) size ? size + 1 : fitting(count, millis));
+        if (millis <= FAST_BATCH_MILLIS && count >= (int) size) set(size + 1);
+        else if (beganIn == epoch) set(fitting(count, millis));
     }
 
     synchronized void afterFailure(long beganIn, int count, long millis) {

@@ -25,9 +25,10 @@ class BatchSizeTest {
         size.afterFailure(beforeStall, 20, 30);
         size.afterFailure(beforeStall, 20, 30);
         size.afterBatch(beforeStall, 20, 1000);
-        size.afterBatch(beforeStall, 20, 0);
         assertEquals(14, size.get());
         size.afterFailure(size.epoch(), 14, 30);
         assertEquals(9, size.get());
+        size.afterBatch(beforeStall, 20, 0);
+        assertEquals(10, size.get());
     }
 }
