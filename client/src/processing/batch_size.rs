@@ -27,7 +27,7 @@ const FALLS_TO_WARN: i32 = 3;
 #[derive(Debug)]
 pub(crate) struct BatchSize(Mutex<State>);
 
-/// The time between two reductions of the size. One stall hits all running batches, so a batch changes the size
+/// The time between two reductions of the size. One stall hits all running batches, so a batch lowers the size
 /// only in the window in which it began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Window(u64);
