@@ -182,7 +182,8 @@ pub fn a_small_pool_is_only_slower(example: Example, edition: Edition) {
     work::start(run, "work");
     let messages = Vec::from_iter((0..20).map(|it| first(&format!("crowd-{it}"))));
     begin_call(run, &messages, &Vec::from_iter(&messages));
-    until(run, "SELECT last_value >= 5 FROM calls");
+    // Three workers, their poll and a spare connection leave five. The sequence counts from 0.
+    until(run, "SELECT last_value + 1 >= 5 FROM calls");
     let stored = line(CONSUMER, "stored", 3);
     store(run, &stored, 0);
     expect_outcomes(run, &[PROCESSED; 20]);
