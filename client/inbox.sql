@@ -1,4 +1,4 @@
--- sequential_inbox 0.11.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
+-- sequential_inbox 0.12.0 as one SQL file, made from the folder sql/ by `make inbox.sql`.
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
@@ -8,7 +8,7 @@ DECLARE
     target       text := quote_ident(
         coalesce(nullif(current_setting('inbox_install.schema', true), ''), current_schema()));
     keeps_newer  boolean := coalesce(nullif(current_setting('inbox_install.keep_newer', true), ''), 'off');
-    this_version integer[] := string_to_array('0.11.0', '.');
+    this_version integer[] := string_to_array('0.12.0', '.');
     others       text;
     installed    text;
     owner        regrole;
@@ -31,7 +31,7 @@ BEGIN
             RAISE duplicate_object USING
                 MESSAGE = format('the extension sequential_inbox has version %s, and only a superuser can upgrade it',
                     installed),
-                HINT = 'Install version 0.11.0, and run ALTER EXTENSION sequential_inbox UPDATE.';
+                HINT = 'Install version 0.12.0, and run ALTER EXTENSION sequential_inbox UPDATE.';
         END IF;
         RAISE duplicate_object USING
             MESSAGE = 'this database already has the extension sequential_inbox',
@@ -48,13 +48,13 @@ BEGIN
         ELSIF string_to_array(installed, '.')::integer[] > this_version THEN
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = format('the schema %s has the newer version %s of the inbox', target, installed),
-                DETAIL = 'This file has version 0.11.0.',
+                DETAIL = 'This file has version 0.12.0.',
                 HINT = 'Run the file of that version.';
         ELSIF NOT pg_has_role(owner, 'USAGE') THEN
             RAISE insufficient_privilege USING
                 MESSAGE = format('the inbox in schema %s has version %s, and only the role %s can upgrade it',
                     target, installed, owner),
-                HINT = 'Run the inbox.sql of version 0.11.0 as that role, before you update the services.';
+                HINT = 'Run the inbox.sql of version 0.12.0 as that role, before you update the services.';
         END IF;
     END IF;
 
@@ -907,7 +907,7 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION @extschema@.inbox_version() RETURNS text
-LANGUAGE sql RETURN '0.11.0';
+LANGUAGE sql RETURN '0.12.0';
 COMMENT ON FUNCTION @extschema@.inbox_version IS 'returns the version of the inbox';
 -- A session can only switch its notifications off. All other settings are in the table inbox_setting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_parameter(name text) RETURNS text
@@ -11593,7 +11593,7 @@ RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
-    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.11.0'),
+    RETURN QUERY SELECT 'sequential_inbox_info', jsonb_build_object('extension', '0.12.0'),
         1::double precision;
 END $$;
 -- Metrics for exporters, one row for each sample. Each source of samples has a function. That of the library is in
@@ -11604,13 +11604,16 @@ END $$;
 -- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 --
 -- An INCOMING message counts as waiting, as in the views. But it waits only for a poll, so it ages like a ready one.
+--
+-- A message is failing from its third failure on, because one or two are normal in healthy traffic. It also counts
+-- while its retry is ready or leased, or each attempt would reset the alert.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
 BEGIN
     RETURN QUERY
-        WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
+        WITH stored (kind, name, type, status, messages, since, expired_at, failing_since) AS MATERIALIZED (
             SELECT m.kind, m.name, m.message_type,
                 CASE WHEN m.status = 'waiting' AND m.next_attempt_at IS NOT NULL THEN 'incoming' ELSE m.status END,
                 count(*),
@@ -11620,13 +11623,14 @@ BEGIN
                             SELECT FROM @extschema@.sequenced_message l
                             WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
                               AND (l.state = 'READY') IS TRUE))),
-                min(m.lease_expired_at)
+                min(m.lease_expired_at),
+                min(m.created_at) FILTER (WHERE m.attempts - m.forgiven_attempts >= 3)
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
             -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
             -- name.
-            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL
+            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
             CROSS JOIN (VALUES ('waiting'), ('ready')) AS v (status)
@@ -11655,6 +11659,7 @@ BEGIN
         FROM named n
         CROSS JOIN LATERAL (VALUES
             (n.age_metric, n.since),
+            ('sequential_inbox_oldest_failing_seconds', n.failing_since),
             ('sequential_inbox_oldest_expired_lease_seconds', n.expired_at)) AS v (metric, since)
         WHERE n.age_metric IS NOT NULL
         GROUP BY 1, 2
@@ -11816,7 +11821,9 @@ BEGIN ATOMIC
         (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
             'How long a consumer has been paused; no sample unless it is.'),
         (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
-            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.'),
+        (29, 'message', 'sequential_inbox_oldest_failing_seconds', 'gauge', 'seconds',
+            'Age of the oldest message that has failed at least 3 times and will be retried; 0 if there is none.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'

@@ -26,11 +26,12 @@ rm -rf "$scripts"
 mkdir -p "$scripts"
 scripts/assemble.sh "$extension.control" >"$scripts/$extension.control"
 scripts/assemble.sh sql/extension/installer.sql >"$scripts/$extension--$version.sql"
-for script in sql/released/"$extension"--*.sql; do
-    cp "$script" "$scripts"
+released=$(scripts/released.sh | grep "^$extension--")
+for script in $released; do
+    scripts/released.sh "$script" >"$scripts/$script"
     upgrade=sql/upgrade/from-0.3.sql
     [[ $script != *--0.[12].0.sql ]] || upgrade=sql/upgrade/from-0.1.sql
-    scripts/assemble.sh "$upgrade" >"$scripts/$(basename "$script" .sql)--$version.sql"
+    scripts/assemble.sh "$upgrade" >"$scripts/${script%.sql}--$version.sql"
 done
 scripts/assemble.sh sql/move/to-extension.sql >"$scripts/$extension--unpackaged.sql"
 echo '-- Only the version changes.' >"$scripts/$extension--unpackaged--$version.sql"

@@ -7,13 +7,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let folder = env::var("OUT_DIR")?;
     for entry in fs::read_dir("../sql/released")? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        let patch = name.strip_prefix("inbox--");
-        let Some(version) = patch.and_then(|it| it.strip_suffix(".sql.patch")) else {
+        let restored = name.strip_suffix(".patch");
+        let Some(restored) = restored.filter(|it| it.starts_with("inbox--")) else {
             continue;
         };
-        let file = fs::File::create(Path::new(&folder).join(format!("inbox--{version}.sql")))?;
-        let mut script = Command::new("../scripts/released-inbox.sh");
-        if !script.arg(version).stdout(file).status()?.success() {
+        let file = fs::File::create(Path::new(&folder).join(restored))?;
+        let mut script = Command::new("../scripts/released.sh");
+        if !script.arg(restored).stdout(file).status()?.success() {
             return Err(format!("cannot apply {name}").into());
         }
     }

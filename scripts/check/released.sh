@@ -5,17 +5,15 @@
 . "$(dirname "$0")/../lib/common.sh"
 load_setup
 
-checksums() {
-    local patch version
-    for patch in sql/released/inbox--*.sql.patch; do
-        version=$(basename "${patch#*--}" .sql.patch)
-        scripts/released-inbox.sh "$version" | sha256sum | sed "s/-\$/inbox--$version.sql/"
-    done
-    (cd sql/released && sha256sum -- *.sql)
-}
+scripts=$(mktemp -d)
+trap 'rm -rf "$scripts"' EXIT
 
 changed=$(stat --format=%y sql/released)
-diff sql/released/SHA256SUMS <(checksums) ||
+for file in sql/released/*.sql*; do
+    name=$(basename "$file" .patch)
+    scripts/released.sh "$name" >"$scripts/$name"
+done
+(cd "$scripts" && sha256sum -- *) | diff sql/released/SHA256SUMS - ||
     fail "sql/released differs from its SHA256SUMS. A released script never changes: change sql/upgrade instead"
 [ "$changed" = "$(stat --format=%y sql/released)" ] || fail "restoring a script has touched sql/released, which cargo watches"
 say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
@@ -23,7 +21,7 @@ say "$(wc -l <sql/released/SHA256SUMS) released scripts are unchanged"
 library=$("$PG_CONFIG" --pkglibdir)/$extension.so
 [ -e "$library" ] || fail "$library is missing: run make private-install"
 # Postgres looks for a second symbol of each function, pg_finfo_…
-wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" sql/released/*.sql sql/extension/*.sql | sort -u)
+wanted=$(sed -n "s/.*'MODULE_PATHNAME', '\([a-z0-9_]*\)'.*/\1\npg_finfo_\1/p" "$scripts"/* sql/extension/*.sql | sort -u)
 [ -n "$wanted" ] || fail "no script names a C function"
 # Postgres starts the background workers by these names.
 wanted+=$'\nsequential_inbox_launcher_main\nsequential_inbox_worker_main'

@@ -34,8 +34,8 @@ contents=$(dpkg-deb --fsys-tarfile "$package" | tar --list)
 share=./usr/share/postgresql/$PG/extension
 wanted=("./usr/lib/postgresql/$PG/lib/$extension.so" "$share/$extension.control"
     "$share/$extension--$(project_version).sql")
-for script in sql/released/"$extension"--*.sql; do
-    wanted+=("$share/$(basename "$script")")
+for script in sql/released/"$extension"--*; do
+    wanted+=("$share/$(basename "$script" .patch)")
 done
 for picture in docs/images/*.png; do
     wanted+=("./usr/share/doc/$name/$picture")

@@ -14,12 +14,10 @@ use crate::{INBOX_SQL, check_inbox_sql, check_the_extension, compare_editions, r
 /// Returns the `inbox.sql` of a released version, as a temporary file.
 fn released(version: &str) -> tempfile::TempPath {
     let file = tempfile::NamedTempFile::new().unwrap();
-    let script = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../scripts/released-inbox.sh"
-    );
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/released.sh");
     let mut command = std::process::Command::new(script);
-    command.arg(version).stdout(file.reopen().unwrap());
+    command.arg(format!("inbox--{version}.sql"));
+    command.stdout(file.reopen().unwrap());
     assert!(command.status().unwrap().success());
     file.into_temp_path()
 }
