@@ -44,6 +44,19 @@ groups:
             worker has crashed and no other one polls.
           runbook_url: docs/operating.md#ready-messages-are-not-fetched
 
+      - alert: SequentialInboxKeepsFailing
+        # An age tells this from a trickle of retries that succeed, whose number depends on the traffic.
+        expr: sequential_inbox_oldest_failing_seconds > 600 unless last_over_time(sequential_inbox_paused_seconds[15m])
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Messages of {{ $labels.consumer }}{{ $labels.sequence }} keep failing
+          description: >-
+            A message has failed at least 3 times since it was stored {{ $value | humanizeDuration }} ago.
+            Check the last deployment, and the services that the handler calls.
+          runbook_url: docs/operating.md#messages-keep-failing
+
       - alert: SequentialInboxPauseForgotten
         expr: sequential_inbox_paused_seconds > 4 * 3600
         labels:
@@ -106,6 +119,7 @@ groups:
       # Housekeeping.
 
       - alert: SequentialInboxHousekeepingFailing
+        # Only the background worker reports failures, so this alert needs shared_preload_libraries.
         expr: sequential_inbox_housekeeping_failures >= 3
         labels:
           severity: critical
@@ -179,7 +193,7 @@ groups:
             The reason can be more messages, a longer retention, or missing housekeeping.
           runbook_url: docs/production.md#retention
 
-      # Traffic. These alerts need shared_preload_libraries.
+      # Traffic. These alerts need shared_preload_libraries; docs/metrics.md#alerts says what to watch without it.
 
       - alert: SequentialInboxWaits
         expr: rate(sequential_inbox_wait_seconds_total[5m]) > 1

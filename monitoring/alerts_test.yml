@@ -25,6 +25,8 @@ tests:
         values: '9000x60'
       - series: 'sequential_inbox_instances_expiring{sequence="order"}'
         values: '9000x60'
+      - series: 'sequential_inbox_oldest_failing_seconds{sequence="order"}'
+        values: '9000x60'
     promql_expr_test:
       - expr: count by (consumer, sequence) (ALERTS{alertname!="SequentialInboxNotWatched"})
         eval_time: 33m
@@ -35,7 +37,26 @@ tests:
         eval_time: 55m
         exp_samples:
           - labels: '{}'
-            value: 5
+            value: 6
+
+  # Every order fails from the start. Billing always has retries, but each succeeds within minutes.
+  - interval: 1m
+    input_series:
+      - series: 'sequential_inbox_oldest_failing_seconds{sequence="order"}'
+        values: '0+60x15'
+      - series: 'sequential_inbox_oldest_failing_seconds{consumer="billing"}'
+        values: '380x15'
+    alert_rule_test:
+      - alertname: SequentialInboxKeepsFailing
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels:
+              sequence: order
+              severity: critical
+            exp_annotations:
+              description: "A message has failed at least 3 times since it was stored 13m 0s ago. Check the last deployment, and the services that the handler calls."
+              runbook_url: "docs/operating.md#messages-keep-failing"
+              summary: "Messages of order keep failing"
 
   - interval: 1m
     input_series:

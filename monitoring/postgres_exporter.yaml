@@ -115,6 +115,22 @@ sequential_inbox_oldest_expired_lease:
         usage: GAUGE
         description: "How long ago the oldest lease of a stored message expired; 0 if none has."
 
+sequential_inbox_oldest_failing:
+  query: |
+    SELECT labels->>'consumer' AS consumer, labels->>'sequence' AS sequence, value AS seconds
+    FROM inbox_metrics()
+    WHERE name = 'sequential_inbox_oldest_failing_seconds'
+  metrics:
+    - consumer:
+        usage: LABEL
+        description: "The plain consumer."
+    - sequence:
+        usage: LABEL
+        description: "The declared sequence."
+    - seconds:
+        usage: GAUGE
+        description: "Age of the oldest message that has failed at least 3 times and will be retried; 0 if there is none."
+
 sequential_inbox_paused:
   query: |
     SELECT labels->>'consumer' AS consumer, labels->>'sequence' AS sequence, value AS seconds

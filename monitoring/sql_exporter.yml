@@ -27,7 +27,7 @@ queries:
           sequential_inbox_received_total float, sequential_inbox_released_total float,
           sequential_inbox_retried_total float, sequential_inbox_failures_total float,
           sequential_inbox_oldest_expired_lease_seconds float, sequential_inbox_paused_seconds float,
-          sequential_inbox_snapshot_age_transactions float
+          sequential_inbox_snapshot_age_transactions float, sequential_inbox_oldest_failing_seconds float
         )
 
 metrics:
@@ -91,6 +91,13 @@ metrics:
     help: "How long ago the oldest lease of a stored message expired; 0 if none has."
     key_labels: [consumer, sequence]
     values: [sequential_inbox_oldest_expired_lease_seconds]
+    query_ref: samples
+
+  - metric_name: sequential_inbox_oldest_failing_seconds
+    type: gauge
+    help: "Age of the oldest message that has failed at least 3 times and will be retried; 0 if there is none."
+    key_labels: [consumer, sequence]
+    values: [sequential_inbox_oldest_failing_seconds]
     query_ref: samples
 
   - metric_name: sequential_inbox_paused_seconds

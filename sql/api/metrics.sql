@@ -6,12 +6,15 @@
 -- neither does what is due behind it in its context. That holds after the lease too, since the handler may still run.
 --
 -- An INCOMING message counts as waiting, as in the views. But it waits only for a poll, so it ages like a ready one.
+--
+-- A message is failing from its third failure on, because one or two are normal in healthy traffic. It also counts
+-- while its retry is ready or leased, or each attempt would reset the alert.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_samples()
 RETURNS TABLE (metric text, labels jsonb, value double precision)
 LANGUAGE plpgsql STABLE ROWS 10 SET search_path FROM CURRENT AS $$
 BEGIN
     RETURN QUERY
-        WITH stored (kind, name, type, status, messages, since, expired_at) AS MATERIALIZED (
+        WITH stored (kind, name, type, status, messages, since, expired_at, failing_since) AS MATERIALIZED (
             SELECT m.kind, m.name, m.message_type,
                 CASE WHEN m.status = 'waiting' AND m.next_attempt_at IS NOT NULL THEN 'incoming' ELSE m.status END,
                 count(*),
@@ -21,13 +24,14 @@ BEGIN
                             SELECT FROM @extschema@.sequenced_message l
                             WHERE l.sequence_instance_id = m.sequence_instance_id AND l.leased_until IS NOT NULL
                               AND (l.state = 'READY') IS TRUE))),
-                min(m.lease_expired_at)
+                min(m.lease_expired_at),
+                min(m.created_at) FILTER (WHERE m.attempts - m.forgiven_attempts >= 3)
             FROM @extschema@.inbox_messages m
             GROUP BY 1, 2, 3, 4
             UNION ALL
             -- A declared sequence reports 0 instead of no sample. One without types stores its messages under its own
             -- name.
-            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL
+            SELECT 'sequence', s.name, coalesce(t.message_type, s.name), v.status, 0, NULL, NULL, NULL
             FROM @extschema@.sequence_type s
             LEFT JOIN @extschema@.sequence_message_type t ON t.sequence_name = s.name
             CROSS JOIN (VALUES ('waiting'), ('ready')) AS v (status)
@@ -56,6 +60,7 @@ BEGIN
         FROM named n
         CROSS JOIN LATERAL (VALUES
             (n.age_metric, n.since),
+            ('sequential_inbox_oldest_failing_seconds', n.failing_since),
             ('sequential_inbox_oldest_expired_lease_seconds', n.expired_at)) AS v (metric, since)
         WHERE n.age_metric IS NOT NULL
         GROUP BY 1, 2
@@ -213,7 +218,9 @@ BEGIN ATOMIC
         (27, 'message', 'sequential_inbox_paused_seconds', 'gauge', 'seconds',
             'How long a consumer has been paused; no sample unless it is.'),
         (28, 'snapshot', 'sequential_inbox_snapshot_age_transactions', 'gauge', 'transactions',
-            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.')
+            'Age of the oldest snapshot that holds back VACUUM; 0 if there is none.'),
+        (29, 'message', 'sequential_inbox_oldest_failing_seconds', 'gauge', 'seconds',
+            'Age of the oldest message that has failed at least 3 times and will be retried; 0 if there is none.')
     ) AS m (place, source, name, type, unit, help)
     JOIN LATERAL (
         SELECT * FROM @extschema@._inbox_message_samples() WHERE m.source = 'message'
