@@ -57,8 +57,7 @@ sql_and_manual() {
     INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
     run "SQL in the documentation" scripts/check/docs-sql.sh
-    INBOX_SQL=client/inbox.sql run "SQL in the documentation, with inbox.sql" \
-        scripts/check/docs-sql.sh README.md docs/{how-it-works,production,operating,repairs,without-a-client,sequences,recipes}.md
+    INBOX_SQL=client/inbox.sql run "SQL in the documentation, with inbox.sql" scripts/check/docs-sql.sh
     run "reference and metrics" scripts/check/docs-reference.sh
     run "links" scripts/check/docs-links.sh
 }
