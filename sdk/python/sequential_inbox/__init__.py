@@ -1,17 +1,20 @@
 """Consumers for sequential_inbox, a transactional inbox for PostgreSQL.
 
-The rules of the conformance suite, such as W1, are coroutines, and _styles.py runs them with threads or with asyncio. A consumer
-derives from one class for each job: Policy, Transactions, Inbox, HandlerRunner and Processor.
-_batches.py, _concurrency.py and _workers.py use it. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
+Comments cite rules such as W1, which tests/conformance/clients.md in the repository defines for all clients.
+
+The rules are written as coroutines, and _styles.py runs them with threads or with asyncio. A consumer derives from one class
+for each job: Policy, Transactions, Inbox, HandlerRunner and Processor. _batches.py, _lists.py, _concurrency.py and _workers.py
+call the consumer. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 from ._message import Message, Outcome, Permanent, Postpone
+from ._policy import bulk
 from ._signals import stop_on_signal
 
-__all__ = ["AsyncConsumer", "Consumer", "Message", "Outcome", "Permanent", "Postpone", "install", "stop_on_signal"]
+__all__ = ["AsyncConsumer", "Consumer", "Message", "Outcome", "Permanent", "Postpone", "bulk", "install", "stop_on_signal"]
 
 if TYPE_CHECKING:
     from ._install import install

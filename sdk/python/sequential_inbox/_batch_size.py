@@ -43,3 +43,10 @@ class BatchSize:
     def after_single(self, seconds: float) -> None:
         if self.value < SMALLEST and seconds <= FAST_SINGLE_SECONDS:
             self.set(self.value + max(0.01 * 0.5 ** max(self.falls - 1, 0), 0.0001))
+
+
+class FixedSize(BatchSize):
+    """The size of a bulk handler's lists, which does not adapt."""
+
+    def messages(self) -> int:
+        return int(self.most)

@@ -46,11 +46,23 @@ class Batches:
 
     async def step(self) -> list[tuple[Delivery, Outcome]]:
         """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
-        group = list(takewhile(lambda it: not it.runs_by_itself, islice(self.todo, self.size.messages())))
-        if len(group) >= SMALLEST:
-            del group[sum(it <= MAX_PAYLOAD_BYTES for it in accumulate(payload_size(it.message) for it in group)) :]
-        outcomes = await self.run_together(group) if len(group) >= SMALLEST else [await self.run_single(self.todo[0])]
+        group = self.next_group()
+        outcomes = await self.run_together(group) if group else [await self.run_single(self.todo[0])]
         return [(self.todo.popleft(), it) for it in outcomes]
+
+    def is_searching(self) -> bool:
+        """Returns whether a failed transaction has left messages whose outcome is still open."""
+        return any(it.runs_by_itself or it.ends_part for it in self.todo)
+
+    def leading(self) -> list[Delivery]:
+        return list(takewhile(lambda it: not it.runs_by_itself, islice(self.todo, self.size.messages())))
+
+    def next_group(self) -> list[Delivery]:
+        """Returns the messages that share the next transaction, or none if the next message runs by itself."""
+        group = self.leading()
+        if len(group) >= SMALLEST:
+            group = within_payload_limit(group)
+        return group if len(group) >= SMALLEST else []
 
     async def run_single(self, delivery: Delivery) -> Outcome:
         start = time.monotonic()
@@ -96,7 +108,7 @@ class Batches:
 
     async def handle(self, transaction: Transaction, delivery: Delivery) -> None:
         start = time.monotonic()
-        await self.consumer._handle_in_time(transaction, delivery.message, in_batch=True)
+        await self.consumer._handle_in_time(transaction, [delivery.message], in_batch=True)
         if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
             raise Unfit("a handler that has ended the transaction, or swallowed an SQL error")
         if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # it may have swallowed the error of the lock_timeout (W41)
@@ -107,6 +119,10 @@ class Batches:
         if self.size.falls >= FALLS_TO_LOG and not self.consumer._has_logged_batches:
             self.consumer._has_logged_batches = True
             log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.consumer.name, reason)
+
+
+def within_payload_limit(group: list[Delivery]) -> list[Delivery]:
+    return group[: sum(it <= MAX_PAYLOAD_BYTES for it in accumulate(payload_size(it.message) for it in group))]
 
 
 def arrays(group: list[Delivery]) -> Arguments:

@@ -6,11 +6,13 @@ from contextlib import suppress
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
-from ._batches import Batches
+from ._lists import lists_or_batches
 from ._message import Outcome
 from ._pool_budget import reserve
 from ._processor import Delivery, Processor
 from ._styles import Job, join
+
+BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
 
 class ConcurrentCall:
@@ -24,9 +26,10 @@ class ConcurrentCall:
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
-        with reserve(consumer._pool_key(), min(consumer.concurrency, len(self.todo)), consumer._pool_size()) as tasks:
+        useful = len(self.deliveries) // (BULK_MESSAGES_PER_TASK if consumer._is_bulk() else 1)
+        with reserve(consumer._pool_key(), min(consumer.concurrency, len(self.todo), useful), consumer._pool_size()) as tasks:
             if tasks == 1:
-                return await Batches(consumer, self.size, self.deliveries, consumer._deliver).run()
+                return await lists_or_batches(consumer, self.size, self.deliveries, consumer._deliver).run()
             await self.run_tasks(tasks)
         if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
             raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
@@ -53,7 +56,8 @@ class ConcurrentCall:
     async def run_shares(self, even_share: int) -> None:
         try:
             while not self.errors and (share := self.take_share(min(self.size.messages(), even_share))):
-                batches = Batches(self.consumer, self.size, [self.deliveries[it] for it in share], self.consumer._deliver)
+                deliveries = [self.deliveries[it] for it in share]
+                batches = lists_or_batches(self.consumer, self.size, deliveries, self.consumer._deliver)
                 self.outcomes.update(zip(share, await batches.run(lambda: bool(self.errors)), strict=False))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             self.errors.append(error)
@@ -64,7 +68,7 @@ class ConcurrentCall:
         """Takes whole groups until it has that many messages, or one group if they are too few for a batch."""
         share: list[int] = []
         with suppress(IndexError):  # none is left
-            while len(share) < (messages if messages >= SMALLEST else 1):
+            while len(share) < (messages if messages >= SMALLEST or self.consumer._is_bulk() else 1):
                 share += self.todo.popleft()
         return sorted(share)
 

@@ -5,11 +5,11 @@ from collections.abc import Iterable
 from contextlib import nullcontext
 
 from ._backpressure import MESSAGES_PER_WAIT, Backpressure
-from ._batch_size import SMALLEST, BatchSize
-from ._batches import Batches
+from ._batch_size import SMALLEST, BatchSize, FixedSize
 from ._concurrency import ConcurrentCall
+from ._lists import lists_or_batches
 from ._message import Message, Outcome
-from ._policy import MAX_MESSAGES, Handler, check_count
+from ._policy import MAX_MESSAGES, Handler, check_count, unwrap_bulk
 from ._pool_budget import reserve
 from ._processor import Processor
 from ._signals import stop_for_work
@@ -27,8 +27,9 @@ class AnyStyle(Processor[Handler]):
         self._works: set[Workers] = set()
         works = self._works  # the function below must not keep the consumer alive
         self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
-        self._reader_size = BatchSize(SMALLEST, self.batch_size)
-        self._workers_size = BatchSize(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
+        size = FixedSize if self._is_bulk() else BatchSize
+        self._reader_size = size(SMALLEST, self.batch_size)
+        self._workers_size = size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
 
     def is_alive(self) -> bool:
         """Returns whether work() runs, and is not held up by handlers that outlive their lease. Any thread can call it."""
@@ -42,7 +43,7 @@ class AnyStyle(Processor[Handler]):
     async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
         deliveries = [self._prepare(it) for it in messages]
         if self.concurrency == 1:
-            outcomes = await Batches(self, self._reader_size, deliveries, self._deliver).run()
+            outcomes = await lists_or_batches(self, self._reader_size, deliveries, self._deliver).run()
         else:
             outcomes = await ConcurrentCall(self, self._reader_size, deliveries).run()
         await self._tell_workers(outcomes)
@@ -55,8 +56,8 @@ class AnyStyle(Processor[Handler]):
             if work.pause > LONG_PAUSE_SECONDS:  # W19
                 work.wake.set()
         if stored := outcomes.count("not_taken"):
-            # One wait is limited, and a concurrent call can store more than the workers drain in that time (W42).
-            step = stored if self.concurrency == 1 else MESSAGES_PER_WAIT
+            # One wait is limited, and concurrent tasks or lists can store more than the workers drain in that time (W42).
+            step = MESSAGES_PER_WAIT if self.concurrency > 1 or self._is_bulk() else stored
             for left in range(stored, 0, -step):
                 await self._backpressure.yield_to_workers(min(left, step))
 
@@ -80,7 +81,7 @@ class Blocking(AnyStyle[Handler]):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        if inspect.iscoroutinefunction(self.handle):
+        if inspect.iscoroutinefunction(unwrap_bulk(self.handle)):
             raise TypeError("an async handler needs an AsyncConsumer, because calling it runs none of its body")
 
     def process(self, message: Message) -> Outcome:

@@ -4,6 +4,8 @@ import inspect
 import logging
 import math
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy, deepcopy
 from dataclasses import dataclass
@@ -11,7 +13,7 @@ from datetime import timedelta
 
 from ._inbox import Inbox
 from ._message import Message
-from ._policy import Handler
+from ._policy import Handler, unwrap_bulk
 from ._styles import Event, Job, Style
 from ._transaction import Transaction
 
@@ -52,29 +54,35 @@ current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", 
 @dataclass
 class Run:
     consumer: str
-    id: str | None
+    ids: list[str | None]
     lease_ends_at: float
     is_reported: bool = False
 
     def report_if_overdue(self) -> None:
         if not self.is_reported and time.monotonic() > self.lease_ends_at:
             self.is_reported = True
-            log.warning("%s: the handler of message %r has outlived its lease", self.consumer, self.id)
+            others = f" and {len(self.ids) - 1} more" if len(self.ids) > 1 else ""
+            log.warning("%s: the handler of message %r%s has outlived its lease", self.consumer, self.ids[0], others)
 
 
 class Running:
     """The running handlers of one inbox. One can outlive its session, and its message is then handed out again."""
 
     def __init__(self) -> None:
-        self._runs: dict[tuple[str, str | None, str | None], Run] = {}
+        self._runs: dict[object, Run] = {}
 
-    def add(self, consumer: str, message: Message, lease: timedelta) -> None:
-        run = Run(consumer, message.id, time.monotonic() + lease.total_seconds())
-        if self._runs.setdefault((consumer, message.type, message.id), run) is not run:
+    @contextmanager
+    def track(self, consumer: str, messages: list[Message], lease: timedelta) -> Iterator[None]:
+        """A call with several messages blocks none of them: if it hangs, the neighbours of the bad one must still run."""
+        keys = [(consumer, it.type, it.id) for it in messages]
+        key = keys[0] if len(keys) == 1 else object()
+        run = Run(consumer, [it.id for it in messages], time.monotonic() + lease.total_seconds())
+        if any(it in self._runs for it in keys) or self._runs.setdefault(key, run) is not run:
             raise RuntimeError("an earlier handler of this message is still running")
-
-    def remove(self, consumer: str, message: Message) -> None:
-        self._runs.pop((consumer, message.type, message.id)).report_if_overdue()
+        try:
+            yield
+        finally:
+            self._runs.pop(key).report_if_overdue()
 
     def report_overdue(self) -> None:
         for run in self._runs.copy().values():
@@ -86,7 +94,8 @@ class HandlerRunner(Inbox[Handler]):
         super().__post_init__()
         self._running = Running()
 
-    async def _handle_in_time(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
+    async def _handle_in_time(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
+        """Calls the handler once. Only a bulk handler can get more than one message."""
         worker = self._worker() or WorkerState(self)  # nobody cancels the second
         if worker.is_cancelled:
             raise Cancelled
@@ -94,13 +103,15 @@ class HandlerRunner(Inbox[Handler]):
         worker.overdue_at = time.monotonic() + self.lease.total_seconds()
         try:
             if self.timeout is None and not worker.can_be_cancelled:
-                await self._handle(transaction, message, in_batch)
+                await self._handle(transaction, messages, in_batch)
             else:
-                await self._handle_as_job(transaction, message, in_batch, worker)
+                await self._handle_as_job(transaction, messages, in_batch, worker)
         finally:
             worker.overdue_at = math.inf
 
-    async def _handle_as_job(self, transaction: Transaction, message: Message, in_batch: bool, worker: WorkerState) -> None:
+    async def _handle_as_job(
+        self, transaction: Transaction, messages: list[Message], in_batch: bool, worker: WorkerState
+    ) -> None:
         """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
         # Whatever still had the error would form a cycle with its traceback, and keep the handler's variables alive.
         errors: list[BaseException] = []
@@ -108,7 +119,7 @@ class HandlerRunner(Inbox[Handler]):
 
         async def handle() -> None:
             try:
-                await self._handle(transaction, message, in_batch)
+                await self._handle(transaction, messages, in_batch)
             except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
                 errors.append(error)
                 if is_abandoned:
@@ -131,22 +142,27 @@ class HandlerRunner(Inbox[Handler]):
         if errors:
             raise errors.pop()
 
-    async def _handle(self, transaction: Transaction, message: Message, in_batch: bool) -> None:
-        if message.headers is not None:  # the message may run again (W34)
-            object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
-        self._running.add(self.name, message, self.lease)
+    async def _handle(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
+        given = [fresh(it) for it in messages] if self._is_bulk() else fresh(messages[0])
         worker = current_worker.get()
         current_worker.set(None)  # the handler's own calls are not those of a worker
         try:
-            async with transaction.lend(message, in_batch) as arguments:
-                result = await self._style.call(self.handle, *arguments, message)
-                if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):  # W3
-                    raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
+            with self._running.track(self.name, messages, self.lease):
+                async with transaction.lend(messages[0] if len(messages) == 1 else None, in_batch) as arguments:
+                    result = await self._style.call(unwrap_bulk(self.handle), *arguments, given)
+                    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+                        raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
         finally:
             current_worker.set(worker)  # unlike reset(), this works when an unfinished task is collected
-            self._running.remove(self.name, message)
 
     def _worker(self) -> WorkerState | None:
         """Returns the caller, if it is one of this consumer's workers."""
         worker = current_worker.get()
         return worker if worker and worker.consumer is self else None
+
+
+def fresh(message: Message) -> Message:
+    """A handler can change the headers, but a message that runs again must have the delivered ones (W34)."""
+    if message.headers is not None:
+        object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
+    return message

@@ -57,6 +57,9 @@ class Inbox(Transactions[Handler]):
         taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, settings)
         return taken, lock_timeout
 
+    async def _take_list(self, transaction: Transaction, arrays: Arguments) -> list[bool]:
+        return list((await self._call(transaction, "inbox_take_batch", arrays))[0])
+
     async def _done(self, transaction: Transaction, lock_timeout: str = "") -> None:
         """The lock_timeout is for the COMMIT, which runs the handler's deferred triggers."""
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "

@@ -1,10 +1,12 @@
 """What a handler gets, and what it can raise."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 LONGEST = timedelta(days=360_000)  # the inbox's limit of 1,000 years, as PostgreSQL compares intervals
+BYTES = bytes, bytearray, memoryview
 
 Outcome = Literal["processed", "not_taken", "retry", "postponed", "dead_letter"]
 
@@ -13,7 +15,8 @@ Outcome = Literal["processed", "not_taken", "retry", "postponed", "dead_letter"]
 class Message:
     """Pass bytes as `payload` or a string as `payload_text`, and read the same one in the handler.
 
-    An integer or a UUID as `id` or `context` becomes text.
+    An integer or a UUID as `id` or `context` becomes text. So do bytes there, as `type` or as a header's value: if they
+    are not UTF-8, they are written in hexadecimal, so that different ones stay different.
     """
 
     id: str | None
@@ -28,6 +31,42 @@ class Message:
     attempts: int = 0
     alone: bool = False
     message_id: int | None = None
+
+    if TYPE_CHECKING:  # the constructor accepts more types than a handler sees
+
+        def __init__(
+            self,
+            id: str | bytes | None,
+            context: str | bytes | None = None,
+            payload: bytes | None = None,
+            payload_text: str | None = None,
+            type: str | bytes | None = None,
+            position: int | None = None,
+            message_key: bytes | None = None,
+            headers: Mapping[str, str | bytes | None] | None = None,
+            attempts: int = 0,
+            alone: bool = False,
+            message_id: int | None = None,
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        for name in "id", "context", "type":
+            if isinstance(value := getattr(self, name), BYTES):
+                object.__setattr__(self, name, decoded(value))
+        headers: object = self.headers
+        is_ready = isinstance(headers, dict) and not any(isinstance(it, BYTES) for it in headers.values())
+        if not is_ready and isinstance(headers, Mapping):
+            object.__setattr__(self, "headers", {name: decoded(it) for name, it in headers.items()})
+
+
+def decoded(value: object) -> object:
+    """Spells bytes as the clients in all other languages do, so that any of them recognizes a duplicate (W13)."""
+    if not isinstance(value, BYTES):
+        return value
+    try:
+        return bytes(value).decode()
+    except UnicodeDecodeError:
+        return r"\x" + value.hex()
 
 
 class Permanent(Exception):

@@ -1,18 +1,55 @@
-"""The options of a consumer, and their checks."""
+"""The handler and the options of a consumer, and their checks."""
 
 import inspect
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
-from typing import Generic, Literal, TypeVar, get_args
+from typing import Any, Generic, Literal, TypeVar, get_args, overload
 
-from ._message import LONGEST
+from ._message import LONGEST, Message
 from ._values import NOT_TEXT, wrong_type
 
 Handler = TypeVar("Handler", bound=Callable[..., object])
+Database = TypeVar("Database")  # the connection or session; Django's handlers get none
+Result = TypeVar("Result")
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 
 MAX_MESSAGES = 10_000  # of a poll or a batch
+DEFAULT_LIST_SIZE = 500
+
+
+@overload
+def bulk(handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Message], Result]: ...
+@overload
+def bulk(handle: Callable[[list[Message]], Result]) -> Callable[[Message], Result]: ...
+def bulk(handle: Callable[..., Result]) -> Callable[..., Result]:
+    """Makes a consumer call `handle` with a list of up to `batch_size` messages, by default 500, in one transaction.
+
+    The list is in order and never empty, and can have several messages of one context. If the handler raises, the list
+    is rolled back and split, until the bad message runs by itself. Apply decorators to `handle`, and not to the result.
+    """
+    return Bulk(unwrap_bulk(handle))
+
+
+@dataclass(frozen=True)
+class Bulk:
+    """Is also a handler of single messages, so that each consumer has one type of handler."""
+
+    handle_list: Callable[..., object]
+
+    def __call__(self, *arguments: Any) -> Any:
+        return self.handle_list(*arguments[:-1], [arguments[-1]])
+
+
+def unwrap_bulk(handle: Callable[..., object]) -> Callable[..., object]:
+    return handle.handle_list if isinstance(handle, Bulk) else handle
+
+
+class DefaultSize(int):
+    """A batch_size that the caller has not chosen, and that follows the kind of handler, also in dataclasses.replace()."""
+
+
+DEFAULT_SIZE = DefaultSize(1)
 
 
 @dataclass
@@ -26,12 +63,15 @@ class Policy(Generic[Handler]):
     timeout: timedelta | None = None  # a handler that takes longer has failed
     shutdown_timeout: timedelta | None = None  # this long after the stop, work() cancels its handlers
     poll_interval: timedelta = timedelta(seconds=1)  # the longest wait between two polls
-    batch_size: int = 1  # how many messages may share a transaction; keep 1 if a handler changes a cache or memory
+    # How many messages may share a transaction: 1, or 500 with bulk(). Keep 1 if a handler changes a cache or memory.
+    batch_size: int = DEFAULT_SIZE
     concurrency: int = 1  # how many contexts process_batch() handles at once, each on its own connection
     isolation: Isolation | None = None  # of a handler's transaction; by default that of the connection
     schema: str = "inbox"
 
     def __post_init__(self) -> None:
+        if isinstance(self.batch_size, DefaultSize):
+            self.batch_size = DefaultSize(DEFAULT_LIST_SIZE) if self._is_bulk() else DEFAULT_SIZE
         check_name("name", self.name)
         check_name("schema", self.schema)
         check_count("max_attempts", self.max_attempts, 2**31 - 1)
@@ -46,10 +86,13 @@ class Policy(Generic[Handler]):
             check_duration("shutdown_timeout", self.shutdown_timeout, timedelta(0))
         if self.isolation not in (None, *get_args(Isolation)):
             raise ValueError(f"isolation must be one of {get_args(Isolation)}, not {self.isolation!r}")
-        if not callable(self.handle):
-            raise wrong_type("handle", "a function", self.handle)
-        if inspect.isgeneratorfunction(self.handle) or inspect.isasyncgenfunction(self.handle):
+        if not callable(handle := unwrap_bulk(self.handle)):
+            raise wrong_type("handle", "a function", handle)
+        if inspect.isgeneratorfunction(handle) or inspect.isasyncgenfunction(handle):
             raise TypeError("the handler must not be a generator, because calling one runs none of its body")
+
+    def _is_bulk(self) -> bool:
+        return isinstance(self.handle, Bulk)
 
 
 def check_name(name: str, value: object) -> None:

@@ -3,9 +3,11 @@
 import logging
 from dataclasses import dataclass
 from datetime import timedelta
+from enum import Enum, auto
 from weakref import WeakValueDictionary
 
-from ._errors import DISK_FULL, decision, is_invalid, is_lost, is_refusal, is_transient, kind_and_stack, sqlstate
+from ._deadline import Deadline
+from ._errors import DISK_FULL, CommitWaits, decision, is_invalid, is_lost, is_refusal, is_transient, kind_and_stack, sqlstate
 from ._handler import Cancelled, HandlerRunner
 from ._message import Message, Outcome, Postpone
 from ._policy import Handler
@@ -26,7 +28,18 @@ class Delivery:
     message: Message  # as the handler sees it
     arguments: Arguments
     is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
-    runs_by_itself: bool  # and not in a batch
+    runs_by_itself: bool  # and not in a batch or a list
+    ends_part: bool = False  # of a failed list, so that no list reaches beyond this message
+    has_met_outage: bool = False  # in a list
+
+
+class Stage(Enum):
+    """How far a transaction has come. If nothing is taken, the COMMIT belongs to the take."""
+
+    TAKE = auto()
+    HANDLER = auto()
+    DONE = auto()
+    COMMIT = auto()
 
 
 class Processor(HandlerRunner[Handler]):
@@ -41,8 +54,8 @@ class Processor(HandlerRunner[Handler]):
         is_polled = self._polled.get(id(given)) is given
         return Delivery(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
 
-    def _span(self, message: Message) -> Span:
-        return Span(self.name, message, is_worker=self._worker() is not None)
+    def _span(self, subject: Message | list[Message]) -> Span:
+        return Span(self.name, subject, is_worker=self._worker() is not None)
 
     async def _deliver(self, delivery: Delivery) -> Outcome:
         span = self._span(delivery.message)
@@ -58,13 +71,15 @@ class Processor(HandlerRunner[Handler]):
 
     async def _take_and_handle(self, delivery: Delivery, span: Span) -> Outcome:
         message, arguments = delivery.message, with_trace(delivery.arguments)
-        deadline, is_taken, is_handled = self._deadline(), False, False
+        deadline, stage = self._deadline(), Stage.TAKE
         try:
             async with self._transaction(deadline, self.isolation) as transaction:
                 if is_taken := await self._take(transaction, arguments):
-                    await self._handle_in_time(transaction, message, in_batch=False)
-                    is_handled = True
+                    stage = Stage.HANDLER
+                    await self._handle_in_time(transaction, [message], in_batch=False)
+                    stage = Stage.DONE
                     await self._done(transaction)
+                    stage = Stage.COMMIT
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
             if self._is_interruption(error):
@@ -72,10 +87,9 @@ class Processor(HandlerRunner[Handler]):
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             span.fail(error)
-            is_outage = deadline.has_passed or sqlstate(error) == DISK_FULL or (is_handled and is_refusal(error))
-            if (is_outage and not decision(error)) or (not is_taken and is_transient(error)):  # that uses no attempt (W10)
+            if is_blameless(error, stage, deadline):
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
-            elif not (is_taken or delivery.is_polled or is_invalid(error)):
+            elif stage is Stage.TAKE and not (delivery.is_polled or is_invalid(error)):
                 raise
             else:
                 if worker := self._worker():
@@ -111,6 +125,23 @@ class Processor(HandlerRunner[Handler]):
         """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
         kind, stack = kind_and_stack(error)
         log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack)
+
+
+def is_blameless(error: BaseException, stage: Stage, deadline: Deadline) -> bool:
+    """Returns whether the failure is an outage or an interrupted take, which uses no attempt (W10)."""
+    if decision(error):
+        return False
+    if deadline.has_passed or sqlstate(error) == DISK_FULL:
+        return True
+    match stage:
+        case Stage.TAKE:
+            return is_transient(error)
+        case Stage.HANDLER:
+            return False
+        case Stage.DONE:
+            return is_refusal(error)
+        case Stage.COMMIT:  # runs the handler's deferred triggers, which may exceed a limit at each attempt
+            return isinstance(error, CommitWaits)
 
 
 def requested_delay(error: BaseException) -> timedelta | None:

@@ -146,7 +146,7 @@ class PsycopgTransaction(Transaction):
         return await (await self.db.cursor(row_factory=decoded_row).execute(sql, values)).fetchall()
 
     @asynccontextmanager
-    async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:
+    async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[object]]:
         self.proxy = proxy = ConnectionProxy(self.driver)
         try:
             yield (proxy,)

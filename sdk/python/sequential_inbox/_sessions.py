@@ -74,7 +74,7 @@ class Loan:
         self.statements: set[object] = set()  # those of the handler that are running
         root.session.connection(bind_arguments={"bind": connection})  # it now uses this one for its engine
 
-    def hand_over(self, message: Message, driver: Driver) -> None:
+    def hand_over(self, message: Message | None, driver: Driver) -> None:
         self.message = message
         # The session and its ORM objects run all their SQL through these methods.
         for name in "execute", "scalar", "exec_driver_sql":
@@ -169,7 +169,7 @@ class SqlalchemyTransaction(Transaction):
         return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, *values), values).all())
 
     @asynccontextmanager
-    async def lend(self, message: Message, in_batch: bool) -> AsyncIterator[tuple[object]]:
+    async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[object]]:
         loan = await self.add_to_batch() if in_batch else self.loan
         loan.hand_over(message, self.driver)
         try:

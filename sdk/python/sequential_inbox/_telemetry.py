@@ -20,11 +20,13 @@ SCOPE = "sequential_inbox"
 BUCKETS = 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10  # those of the semantic conventions
 MAX_HEADERS = 16_384  # in jsonb's text, a number can be 50 times as long, and the inbox's limit is 1 MiB
 
+Ending = Outcome | Literal["error", "repeated"]
+
 
 class Span:
-    """The span and the measurement of one message. A worker's current span is that of work(), and not its parent."""
+    """The span and the measurement of a message or a list. A worker's current span is that of work(), and not the parent."""
 
-    def __init__(self, consumer: str, message: Message, is_worker: bool) -> None:
+    def __init__(self, consumer: str, subject: Message | list[Message], is_worker: bool) -> None:
         self.start = time.monotonic()
         self.span: trace.Span | None = None
         self.context: context.Context | None = None
@@ -36,9 +38,14 @@ class Span:
         }
         with suppress(Exception):
             if tracer := current_tracer():
-                parent = parent_context(message.headers, is_worker)
-                attributes = self.attributes | ({} if message.id is None else {"messaging.message.id": message.id})
-                self.span = tracer.start_span(f"process {consumer}", parent, trace.SpanKind.CONSUMER, attributes)
+                attributes: dict[str, str | int] = {**self.attributes}
+                if isinstance(subject, list):
+                    parent, links = parent_context(None, is_worker), links_to(subject)
+                    attributes["messaging.batch.message_count"] = len(subject)
+                else:
+                    parent, links = parent_context(subject.headers, is_worker), []
+                    attributes |= {} if subject.id is None else {"messaging.message.id": subject.id}
+                self.span = tracer.start_span(f"process {consumer}", parent, trace.SpanKind.CONSUMER, attributes, links)
                 self.context = trace.set_span_in_context(self.span, parent)
 
     def __enter__(self) -> None:
@@ -55,13 +62,17 @@ class Span:
     def fail(self, error: BaseException) -> None:
         self.attributes["error.type"] = type(error).__qualname__
 
-    def end(self, outcome: Outcome | Literal["error", "repeated"]) -> None:
-        self.attributes["inbox.outcome"] = outcome
-        if HAS_API and outcome != "repeated":
+    def end(self, *outcomes: Ending) -> None:
+        """Counts a message for each outcome, except "repeated". A list's span says "processed" if any message is."""
+        self.attributes["inbox.outcome"] = "processed" if "processed" in outcomes else outcomes[0]
+        if HAS_API and "repeated" not in outcomes:
             with suppress(Exception):
                 counter, histogram = instruments(metrics.get_meter_provider())
-                counter.add(1, self.attributes, self.context)
-                histogram.record(time.monotonic() - self.start, self.attributes, self.context)
+                seconds = time.monotonic() - self.start
+                for outcome in outcomes:
+                    attributes = self.attributes | {"inbox.outcome": outcome}
+                    counter.add(1, attributes, self.context)
+                    histogram.record(seconds, attributes, self.context)
         if self.span is not None:
             with suppress(Exception):
                 self.span.set_attributes(self.attributes)
@@ -89,6 +100,11 @@ def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
 def parent_context(headers: object, is_worker: bool) -> "context.Context":
     named, current = extract(headers), context.get_current()
     return current if not is_worker and trace_of(named) in (0, trace_of(current)) else named
+
+
+def links_to(messages: list[Message]) -> "list[trace.Link]":
+    origins = (trace.get_current_span(extract(it.headers)).get_span_context() for it in messages if it.headers)
+    return [trace.Link(it) for it in origins if it.is_valid]
 
 
 def extract(headers: object) -> "context.Context":

@@ -29,11 +29,12 @@ class Transaction(ABC):
         """Runs a statement with placeholders of the form %(name)s, and returns its rows."""
 
     @abstractmethod
-    def lend(self, message: Message, in_batch: bool) -> AbstractAsyncContextManager[tuple[object, ...]]:
+    def lend(self, message: Message | None, in_batch: bool) -> AbstractAsyncContextManager[tuple[object, ...]]:
         """Returns the handler's arguments before the message. With a timeout, the block runs in another thread or task.
 
         The end of the block writes what an ORM has held back (W2), and revokes the arguments (W4). Within it, no
-        statement runs after the end of the transaction. If a callback fails after the commit, that is only logged.
+        statement runs after the end of the transaction. If a callback fails after the commit, that is only logged,
+        with the id of `message`, which is None for a list.
         """
 
     def is_intact(self) -> bool:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 from uuid import UUID
 
-from ._message import Message
+from ._message import BYTES, Message
 
 NOT_TEXT = re.compile("[\0\ud800-\udfff]")  # PostgreSQL rejects these in text and jsonb
 MAX_BIGINT = 2**63 - 1
@@ -66,7 +66,7 @@ def _text(name: str, value: object) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str):
-        raise wrong_type(name, "a string", value)
+        raise wrong_type(name, "a string or bytes", value)
     return r"\x" + _utf8(value).hex() if NOT_TEXT.search(value) else value
 
 
@@ -98,7 +98,7 @@ def _payload(message: Message) -> dict[str, object]:
 def _bytes(name: str, value: object) -> bytes | None:
     if value is None:
         return None
-    if not isinstance(value, bytes | bytearray | memoryview):
+    if not isinstance(value, BYTES):
         raise wrong_type(name, "bytes", value)
     return bytes(value)
 

@@ -15,9 +15,10 @@ from ._errors import is_outage, sqlstate
 from ._gate import gate
 from ._handler import Cancelled, WorkerState, current_worker
 from ._leases import Leases, runs
+from ._lists import lists_or_batches
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
-from ._policy import MAX_MESSAGES
+from ._policy import MAX_MESSAGES, unwrap_bulk
 from ._processor import Delivery, Processor
 from ._styles import Event, Job, Start, join
 
@@ -172,7 +173,7 @@ class Workers:
         consumer = self.consumer
         async with consumer._transaction(consumer._deadline(), is_local=True) as transaction:
             [[database]] = await consumer._query(transaction, DATABASE, {})
-        names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), consumer.handle)
+        names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), unwrap_bulk(consumer.handle))
         self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Delivery]) -> None:
@@ -193,7 +194,8 @@ class Workers:
             self.wake.set()
 
         self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
-        job = start(self.work_on(worker, Batches(self.consumer, self.size, share, lambda it: self.process(it.message))))
+        batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
+        job = start(self.work_on(worker, batches))
         job.add_done_callback(end)
         return job
 
@@ -203,7 +205,7 @@ class Workers:
         current_worker.set(worker)  # each job has a context of its own
         while share.todo and not self.is_stopping():
             await self.step(worker, share)
-            if time.monotonic() > end and not any(it.runs_by_itself for it in share.todo):
+            if time.monotonic() > end and not share.is_searching():
                 break
         await self.leases.give_back(share.todo)
 

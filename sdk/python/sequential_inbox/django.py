@@ -114,7 +114,7 @@ class _DjangoTransaction(Transaction):
             return list(cursor)
 
     @asynccontextmanager
-    async def lend(self, message: _message.Message, in_batch: bool) -> AsyncIterator[tuple[()]]:
+    async def lend(self, message: _message.Message | None, in_batch: bool) -> AsyncIterator[tuple[()]]:
         earlier = len(self.db.run_on_commit)
         self.db.execute_wrappers.insert(0, self.guard)  # execute_wrapper() would remove the last one, whoever has added it
         try:
@@ -132,7 +132,7 @@ class _DjangoTransaction(Transaction):
             raise transaction.TransactionManagementError(ENDED)
         return execute(*arguments)
 
-    def run_callbacks(self, message: _message.Message, callbacks: Sequence[Any]) -> None:
+    def run_callbacks(self, message: _message.Message | None, callbacks: Sequence[Any]) -> None:
         """Runs those of one handler. Django would raise their error, and drop those of the other messages of a batch."""
         try:
             for _, callback, is_robust in callbacks:

@@ -8,6 +8,7 @@ import inspect
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
 from typing import Any
 
 import django
@@ -15,7 +16,7 @@ import sequential_inbox
 from django.conf import settings
 from django.db import connection, transaction
 from psycopg2.extensions import parse_dsn
-from sequential_inbox import Message
+from sequential_inbox import Message, bulk
 from sequential_inbox import django as django_inbox
 from sequential_inbox import sqlalchemy as sqlalchemy_inbox
 from sequential_inbox._styles import finish
@@ -54,8 +55,14 @@ class Stack:
             return result
         return self.runner.run(result) if self.runner else finish(result)
 
+    def adapt(self, handle: Callable[..., Awaitable[object]]) -> Callable[..., object]:
+        return handle if self.runner else lambda *it: self.run(handle(*it))
+
     def consumer(self, name: str, handle: Handler, **options: Any) -> Any:
-        return self.consumer_class(self.source, name, handle if self.runner else lambda *it: self.run(handle(*it)), **options)
+        return self.consumer_class(self.source, name, self.adapt(handle), **options)
+
+    def bulk_consumer(self, name: str, handle: Callable[[Any, list[Message]], Awaitable[object]], **options: Any) -> Any:
+        return replace(self.consumer(name, self.book, **options), handle=bulk(self.adapt(handle)))
 
     async def execute(self, db: Any, sql: str) -> Any:
         """Returns the first value."""
@@ -81,8 +88,11 @@ class Stack:
 
 
 class DjangoStack(Stack):
+    def adapt(self, handle: Callable[..., Awaitable[object]]) -> Callable[..., object]:
+        return lambda it: self.run(handle(connection, it))
+
     def consumer(self, name: str, handle: Handler, **options: Any) -> Any:
-        return self.consumer_class(name, lambda it: self.run(handle(connection, it)), **options)
+        return self.consumer_class(name, self.adapt(handle), **options)
 
     async def execute(self, db: Any, sql: str) -> Any:
         with db.cursor() as cursor:

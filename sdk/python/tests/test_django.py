@@ -10,7 +10,7 @@ from typing import Any
 from django.db import Error, IntegrityError, connection, connections, models, transaction
 from django.db.backends.signals import connection_created
 from pytest import LogCaptureFixture, fixture, mark, raises
-from sequential_inbox import Message
+from sequential_inbox import Message, bulk
 from sequential_inbox import django as inbox
 from sequential_inbox._deadline import watchdog
 
@@ -264,6 +264,19 @@ def test_set_rollback_in_a_batch_fails_only_its_own_message() -> None:
 
     outcomes = inbox.Consumer("plain", handle, batch_size=4).process_batch(messages())
     assert outcomes == ["processed", "retry", "processed", "processed"] and ledger() == called == ["a", "c", "d"]
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_only_a_list_that_commits_runs_its_callbacks(timeout: timedelta | None) -> None:
+    def handle(given: list[Message]) -> None:
+        Entry.objects.bulk_create(Entry(message_id=it.id) for it in given)
+        transaction.on_commit(lambda: committed.append([it.id for it in given]))
+        transaction.set_rollback(given[0].id == "c")
+
+    committed: list[object] = []
+    outcomes = inbox.Consumer("plain", bulk(handle), batch_size=2, timeout=timeout).process_batch(messages())
+    assert (outcomes, ledger()) == (["processed", "processed", "retry", "processed"], ["a", "b", "d"])
+    assert committed == [["a", "b"], ["d"]]
 
 
 def test_a_callback_that_fails_after_the_commit_is_logged(caplog: LogCaptureFixture) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from psycopg_pool import ConnectionPool
 from pytest import LogCaptureFixture, raises
-from sequential_inbox import Consumer, Message
+from sequential_inbox import Consumer, Message, bulk
 from sequential_inbox._names import code
 
 from stacks import NAMES, started
@@ -43,6 +43,12 @@ def test_each_kind_of_consumer_refuses_a_second_handler() -> None:
                 stack.run(stack.consumer("plain", stack.book).work(1, threading.Event()))
         first.put(Message("m"))
         until(ledger)
+
+
+def test_bulk_handlers_are_told_apart() -> None:
+    first, second = Consumer(pool, "plain", bulk(ignore)), Consumer(pool, "plain", bulk(lambda db, given: None))
+    with working(first), raises(RuntimeError, match="another handler"), working(second):
+        pass
 
 
 def test_the_same_handler_can_work_twice_and_another_one_after_the_stop(caplog: LogCaptureFixture) -> None:

@@ -15,7 +15,7 @@ from psycopg import ClientCursor, Connection, InterfaceError, OperationalError, 
 from psycopg.rows import dict_row
 from psycopg.types import TypeInfo
 from psycopg_pool import ConnectionPool
-from pytest import raises
+from pytest import mark, raises
 from sequential_inbox import Consumer, Message, Permanent, Postpone
 
 from support import (
@@ -194,7 +194,7 @@ def test_an_async_handler_is_never_a_success() -> None:
 def test_wrong_values_are_refused_before_any_sql() -> None:
     consumer = Consumer(ConnectionPool(open=False), "plain", book)
     wrong: dict[str, list[Any]] = {
-        "id": [True, 1.0, b"m"], "context": [False, 1.5, b"c"], "type": [1], "position": ["1", 1.0, True],
+        "id": [True, 1.0], "context": [False, 1.5], "type": [1], "position": ["1", 1.0, True],
         "payload": [{}, 1], "payload_text": [{}, b"x"], "message_key": ["k"], "headers": ["{}"],
     }
     for call in consumer.process, consumer.put:
@@ -227,6 +227,18 @@ def test_unusual_values_reach_the_inbox() -> None:
     consumer.put(Message(**fields))
     assert [(it.id, it.context, it.payload_text) for it in consumer.poll(1)] == [(str(uuid), "7", r"\x41")]
     assert consumer.process(Message("m", "a", position=2**64)) == "dead_letter"
+
+
+@mark.parametrize(("given", "key", "header"), [
+    ("Zoë".encode(), "Zoë", "Zoë"), (b"a\0b", r"\x610062", "a\ufffdb"), (b"a\xff", r"\x61ff", r"\x61ff"),
+    (memoryview(b"\xed\xa0\x80"), r"\xeda080", r"\xeda080"),
+])
+def test_bytes_become_text(given: bytes, key: str, header: str) -> None:
+    consumer, headers = Consumer(pool, "billing", book), {"bytes": given, "null": None}
+    consumer.put(Message(given, given, type=given, headers=headers))
+    [it] = consumer.poll(1)
+    assert (it.id, it.context, it.type) == (key, key, key) and it.headers == {"bytes": header, "null": None}
+    assert headers["bytes"] is given
 
 
 def test_the_outermost_decision_wins_in_groups_and_cycles() -> None:

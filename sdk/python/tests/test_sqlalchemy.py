@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from pytest import FixtureRequest, fixture, mark, raises
-from sequential_inbox import Message, Outcome
+from sequential_inbox import Message, Outcome, bulk
 from sequential_inbox import sqlalchemy as inbox
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError, ResourceClosedError, SQLAlchemyError
@@ -97,6 +97,18 @@ def test_hooks_run_once_and_on_their_side_of_the_commit() -> None:
 
     assert inbox.Consumer(engine, "plain", handle).process(Message("m")) == "processed"
     assert seen_after_commit == [["first", "hook"]]
+
+
+def test_a_list_shares_one_session_whose_flush_can_fail() -> None:
+    def handle(session: Session, given: list[Message]) -> None:
+        session.add_all(Entry(entry=int(it.payload or 0), message_id=it.id) for it in given)
+        event.listen(session, "after_commit", lambda _: committed.append([it.id for it in given]))
+
+    committed: list[object] = []
+    consumer = inbox.Consumer(engine, "plain", bulk(handle), batch_size=2)
+    outcomes = consumer.process_batch(Message(id, payload=key.encode()) for id, key in zip("abcd", "1213"))
+    assert (outcomes, ledger()) == (["processed", "processed", "retry", "processed"], ["a", "b", "d"])
+    assert committed == [["a", "b"], ["d"]]
 
 
 def test_a_flush_that_fails_is_recorded() -> None:

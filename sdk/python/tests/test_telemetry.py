@@ -150,6 +150,26 @@ def test_each_message_of_a_batch_has_its_own_span_and_counts_once(sdk: Sdk, stac
     assert sdk.counts() == {"processed": 6, "not_taken": 1, "retry": 1}
 
 
+def test_a_list_has_one_span_with_links_and_counts_each_message_once(sdk: Sdk, stack: Stack) -> None:
+    current: list[Any] = []
+
+    async def handle(db: Any, given: list[Message]) -> None:
+        current.append(trace.get_current_span().get_span_context())
+        if given[-1].id == "d":
+            raise ValueError
+
+    consumer = stack.bulk_consumer("plain", handle)
+    with sdk.span() as own:
+        consumer.process_batch([*messages("aa"), Message("b", headers={"traceparent": TRACEPARENT.encode()})])
+    [span] = sdk.spans()
+    assert span.attributes == {**COMMON, "inbox.outcome": "processed", "messaging.batch.message_count": 3}
+    assert (span.parent, [span.context], [it.context.trace_id for it in span.links]) == (own, current, [7])
+    consumer.process_batch(messages("cd"))
+    assert sdk.outcomes()[1:] == [("repeated",), ("c", "processed"), ("d", "retry", "ValueError")]
+    durations = {outcome: it.count for outcome, it in sdk.points("messaging.process.duration").items()}
+    assert sdk.counts() == durations == {"processed": 3, "not_taken": 1, "retry": 1}
+
+
 def test_the_parent_is_the_current_span_only_in_the_trace_of_the_headers(sdk: Sdk, stack: Stack) -> None:
     async def handle(db: Any, message: Message) -> None:
         if message.id == "stored":
