@@ -19,10 +19,11 @@ export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 
 # The compiler checks the types of all that it builds.
 build() (
-    local examples=(examples/typescript/{worker.ts,kafka.ts,package.json,tsconfig.json} "$drivers/driver.ts") state
+    local examples=(examples/typescript/{worker.ts,package.json,tsconfig.json} "$drivers/driver.ts") state
     mkdir -p "$work" "$programs"
     exec 9>"$work/lock"
     flock 9
+    need_newer_node # for the Kafka service, whose libraries this build installs
     state=$(sha256sum "$this_script" "${sources[@]}" "${examples[@]}" tests/programs/0.6.0/node/*)
     [ "$state" != "$(cat "$programs/built" 2>/dev/null)" ] || [ ! -f "$work/$tarball" ] || return 0
 

@@ -17,11 +17,11 @@ export class Backpressure {
   #credits = 0;
   #finishedAt = -Infinity;
 
-  constructor(isBusy: () => boolean, { batchSize, concurrency }: Settings) {
+  constructor(isBusy: () => boolean, { batchSize, concurrency, isBulk }: Settings) {
     this.#isBusy = isBusy;
     this.#maxCredits = Math.max(100, CREDITS_PER_MESSAGE * batchSize);
-    // Concurrent tasks store so fast that one wait for a whole call would let them outrun the workers (W42).
-    this.#messagesPerWait = concurrency > 1 ? MAX_WAIT_MS / WAIT_MS : Infinity;
+    // Concurrent tasks and lists store so fast that one wait for a whole call would let them outrun the workers (W42).
+    this.#messagesPerWait = concurrency > 1 || isBulk ? MAX_WAIT_MS / WAIT_MS : Infinity;
   }
 
   /** The workers call it when they have finished messages, and with 0 when they may have become idle. */

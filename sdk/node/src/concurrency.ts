@@ -2,6 +2,7 @@
 
 import type { Pool } from "pg";
 import { MIN_BATCH } from "./batch-size.js";
+import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import type { Job } from "./message.js";
 import type { Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
@@ -14,7 +15,9 @@ interface Entry {
 }
 
 /** After an error, it starts no further transaction, and rejects when the running ones have ended. */
-export async function processAll(jobs: Job[], processor: Processor, pool: Pool, { concurrency, batchSize }: Settings): Promise<Outcome[]> {
+export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
+  const { batchSize, isBulk } = settings;
+  const concurrency = Math.min(settings.concurrency, isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity);
   const entries = jobs.map((job, index) => ({ job, index }));
   // A crash would count against each suspect that is running (W20).
   const groups = concurrency === 1 || jobs.some((it) => it.runsAlone) ? [entries] : groupsOf(entries);
@@ -35,7 +38,7 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
 
   while (groups.length > 0 && errors.length === 0) {
     if (tasks.size === 0 || (tasks.size < concurrency && hasRoom(pool))) {
-      const size = Math.min(processor.size.current, Math.ceil(jobs.length / concurrency));
+      const size = Math.min(processor.size, Math.ceil(jobs.length / concurrency));
       const task: Promise<unknown> = processInTurn(takeShare(groups, size)).then(() => tasks.delete(task));
       tasks.add(task);
     } else {

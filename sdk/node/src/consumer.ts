@@ -1,9 +1,10 @@
 import type { Pool } from "pg";
 import { Backpressure } from "./backpressure.js";
 import { BatchSize, MIN_BATCH } from "./batch-size.js";
+import { listHandlerOf } from "./bulk.js";
 import { processAll } from "./concurrency.js";
 import { mayBeInvalid, wrongType } from "./errors.js";
-import { Runner, type HandlerWithSignal } from "./handler.js";
+import { checkHandler, Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
 import { logLostConnections } from "./log.js";
 import { jobOf, type Delivery, type Job, type Message } from "./message.js";
@@ -33,10 +34,12 @@ export class Consumer {
   readonly #lent = new Map<string | undefined, Processor>();
 
   constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Options = {}) {
-    this.#settings = checkedSettings(name, options);
+    checkHandler(handle);
+    const handleList = listHandlerOf(handle);
+    this.#settings = checkedSettings(name, options, handleList !== undefined);
     this.#database = { pool, logger: this.#settings.logger, leaseMs: this.#settings.leaseMs };
     this.#handle = handle;
-    this.#runner = new Runner(handle, this.#settings);
+    this.#runner = new Runner(handleList ?? ((db, [only], signal) => handle(db, only!, signal)), this.#settings);
     this.#processor = this.#newProcessor(MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
     logLostConnections(pool, this.#settings.logger);

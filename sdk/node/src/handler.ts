@@ -8,10 +8,13 @@ import type { Settings } from "./policy.js";
 import { after, clearTimeout } from "./time.js";
 import type { Transaction } from "./transaction.js";
 
-/** Writes through `db`, and throws to roll back. A consumer always passes `signal`, and aborts it to cancel the handler. */
-export type Handler = (db: PoolClient, message: Message, signal?: AbortSignal) => Promise<unknown>;
+/**
+ * Writes through `db`, and throws to roll back. A consumer always passes `signal`, and aborts it to cancel the handler.
+ * bulk() takes a `Handler<Message[]>`.
+ */
+export type Handler<Input = Message> = (db: PoolClient, message: Input, signal?: AbortSignal) => Promise<unknown>;
 
-export type HandlerWithSignal = (db: PoolClient, message: Message, signal: AbortSignal) => Promise<unknown>;
+export type HandlerWithSignal<Input = Message> = (db: PoolClient, message: Input, signal: AbortSignal) => Promise<unknown>;
 
 export function checkHandler(handle: unknown): void {
   if (typeof handle !== "function" || types.isGeneratorFunction(handle)) throw wrongType("the handler", "an async function", handle);
@@ -19,18 +22,17 @@ export function checkHandler(handle: unknown): void {
 
 /** Runs the handler of one consumer, and knows for which messages it is still running. */
 export class Runner {
-  readonly #handle: HandlerWithSignal;
+  readonly #handle: HandlerWithSignal<Message[]>;
   readonly #settings: Settings;
   readonly #running = new Set<string>();
 
-  constructor(handle: HandlerWithSignal, settings: Settings) {
-    checkHandler(handle);
+  constructor(handle: HandlerWithSignal<Message[]>, settings: Settings) {
     this.#handle = handle;
     this.#settings = settings;
   }
 
-  /** Runs the handler of a taken message, and waits for its queued queries, both within the timeout. Returns the revoked loan. */
-  async run(transaction: Transaction, job: Job): Promise<Loan> {
+  /** Calls the handler once for taken messages, and waits for its queued queries, both within the timeout. Returns the revoked loan. */
+  async run(transaction: Transaction, jobs: Job[]): Promise<Loan> {
     const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
@@ -41,7 +43,7 @@ export class Runner {
       controller.abort(reason);
     };
     try {
-      await this.#call(loan, job, controller.signal);
+      await this.#call(loan, jobs, controller.signal);
       loan.checkClosed();
       await transaction.checkIntact();
       loan.checkComplete();
@@ -56,19 +58,24 @@ export class Runner {
     }
   }
 
-  async #call(loan: Loan, { message, key }: Job, signal: AbortSignal): Promise<void> {
+  async #call(loan: Loan, jobs: Job[], signal: AbortSignal): Promise<void> {
     // A handler can outlive its session. If its message were started again and again, it would occupy every worker.
-    if (this.#running.has(key)) throw new Error("an earlier handler of this message is still running");
-    this.#running.add(key);
-    const logOverdue = (): void => warn(this.#settings, `the handler of message ${JSON.stringify(message.id)} has outlived its lease`);
+    if (jobs.some((it) => this.#running.has(it.key))) throw new Error("an earlier handler of this message is still running");
+    // A longer list does not count as running, or the neighbours of a message that hangs would fail with it.
+    const only = jobs.length === 1 ? jobs[0] : undefined;
+    if (only) this.#running.add(only.key);
+    const logOverdue = (): void => {
+      const others = only ? "" : ` and ${jobs.length - 1} more`;
+      warn(this.#settings, `the handler of message ${JSON.stringify(jobs[0]?.message.id)}${others} has outlived its lease`);
+    };
     const lease = after(this.#settings.leaseMs, logOverdue).unref();
     try {
-      const result = await this.#handle(loan.db, copyOf(message), signal);
+      const result = await this.#handle(loan.db, jobs.map((it) => copyOf(it.message)), signal);
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, which has not run");
     } finally {
       loan.revoke();
       clearTimeout(lease);
-      this.#running.delete(key);
+      if (only) this.#running.delete(only.key);
     }
   }
 }

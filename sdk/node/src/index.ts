@@ -1,5 +1,7 @@
 // The package is CommonJS, which ES modules can import too. A second build would have a second class Permanent.
+// Comments cite rules such as W42. All clients follow these, and the repository lists them in tests/conformance/clients.md.
 
+export { bulk } from "./bulk.js";
 export { Consumer } from "./consumer.js";
 export { Permanent, Postpone } from "./errors.js";
 export type { Handler } from "./handler.js";

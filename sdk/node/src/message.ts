@@ -56,6 +56,10 @@ export interface Job {
   readonly isPolled: boolean;
   /** Why it cannot be in a batch. */
   runsAlone: "suspect" | "failed" | undefined;
+  /** A list for a bulk handler ends after this job, because a longer one has failed. */
+  endsPart?: boolean;
+  /** An outage has failed a list with this job. */
+  hasMetOutage?: boolean;
 }
 
 export function jobOf(delivery: Delivery, isPolled: boolean): Job {
@@ -64,6 +68,8 @@ export function jobOf(delivery: Delivery, isPolled: boolean): Job {
   const args = Object.assign({ id, context, type, position }, isPolled ? undefined : contentOf(message));
   return { delivery, message, key: JSON.stringify([type ?? null, id]), args, isPolled, runsAlone: alone ? "suspect" : undefined };
 }
+
+export const payloadBytes = ({ payloadText, payload }: Message): number => Buffer.byteLength(payloadText ?? payload ?? "");
 
 /** A handler can change its copy, because the message may yet be stored, or run again after its batch (W34). */
 export function copyOf(message: Message): Message {

@@ -1,44 +1,49 @@
 // Turns a handler that takes an ORM's transaction into a Handler. The ORM begins that transaction on our connection, in
 // its usual way. Its types are inferred from the arguments, so that the package needs none of the ORMs.
+// `Input` is a message, or inside bulk() a list of them.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { Pool, type PoolClient } from "pg";
+import { checkWrappable, listHandlerOf } from "./bulk.js";
 import { wrongType } from "./errors.js";
-import { checkHandler, type Handler, type HandlerWithSignal } from "./handler.js";
+import type { Handler } from "./handler.js";
 import { nestingOf } from "./loan.js";
 import type { Message } from "./message.js";
 import { MAX_TIMER_MS } from "./time.js";
 
-type OrmHandler<Tx> = (tx: Tx, message: Message, signal: AbortSignal) => Promise<unknown>;
+type OrmHandler<Tx, Input> = (tx: Tx, message: Input, signal: AbortSignal) => Promise<unknown>;
 type Body<Tx> = (tx: Tx) => Promise<unknown>;
 
 /** `withDrizzle((pool) => drizzle(pool, { schema }), async (tx, message) => …)` */
-export function withDrizzle<Tx>(create: (pool: Pool) => { transaction(body: Body<Tx>): Promise<unknown> }, handle: OrmHandler<Tx>): Handler {
+export function withDrizzle<Tx, Input = Message>(
+  create: (pool: Pool) => { transaction(body: Body<Tx>): Promise<unknown> },
+  handle: OrmHandler<Tx, Input>,
+): Handler<Input> {
   return withLendingPool(create, handle, (drizzle, body) => drizzle.transaction(body));
 }
 
 /** `withKysely((pool) => new Kysely<Database>({ dialect: new PostgresDialect({ pool }) }), async (trx, message) => …)` */
-export function withKysely<Tx>(
+export function withKysely<Tx, Input = Message>(
   create: (pool: Pool) => { transaction(): { execute(body: Body<Tx>): Promise<unknown> } },
-  handle: OrmHandler<Tx>,
-): Handler {
+  handle: OrmHandler<Tx, Input>,
+): Handler<Input> {
   return withLendingPool(create, handle, (kysely, body) => kysely.transaction().execute(body));
 }
 
 /** `withPrisma((pool) => new PrismaClient({ adapter: new PrismaPg(pool) }), async (tx, message) => …)` */
-export function withPrisma<Tx>(
+export function withPrisma<Tx, Input = Message>(
   create: (pool: Pool) => { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> },
-  handle: OrmHandler<Tx>,
-): Handler {
+  handle: OrmHandler<Tx, Input>,
+): Handler<Input> {
   const limits = { maxWait: MAX_TIMER_MS, timeout: MAX_TIMER_MS }; // the policy has the timeout, and Prisma's is 5 seconds
   return withLendingPool(create, handle, (prisma, body) => prisma.$transaction(body, limits));
 }
 
 /** `withTypeOrm(dataSource, async (manager, message) => …)` */
-export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): Promise<unknown> }>(
+export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): Promise<unknown> }, Input = Message>(
   dataSource: { createQueryRunner(): { manager: Manager; connect(): Promise<unknown> } },
-  handle: OrmHandler<Manager>,
-): Handler {
+  handle: OrmHandler<Manager, Input>,
+): Handler<Input> {
   if (typeof dataSource?.createQueryRunner !== "function") throw wrongType("the first argument", "a DataSource", dataSource);
   return inTransaction(handle, (db, body) => {
     const runner = dataSource.createQueryRunner();
@@ -48,22 +53,28 @@ export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): 
 }
 
 /** `withKnex(knex, async (trx, message) => …)` */
-export function withKnex<Tx>(
+export function withKnex<Tx, Input = Message>(
   knex: { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> },
-  handle: OrmHandler<Tx>,
-): Handler {
+  handle: OrmHandler<Tx, Input>,
+): Handler<Input> {
   if (typeof knex?.transaction !== "function") throw wrongType("the first argument", "an instance of Knex", knex);
   return inTransaction(handle, (db, body) => knex.transaction(body, { connection: db }));
 }
 
-const originals = new WeakMap<HandlerWithSignal, object>();
+const originals = new WeakMap<object, object>();
 
 /** Returns the function that the application has written. */
-export const originalOf = (handle: HandlerWithSignal): object => originals.get(handle) ?? handle;
+export function originalOf(handle: object): object {
+  const inner = listHandlerOf(handle) ?? handle;
+  return originals.get(inner) ?? inner;
+}
 
-function inTransaction<Tx>(handle: OrmHandler<Tx>, transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>): Handler {
-  checkHandler(handle);
-  const handler: Handler = async (db, message, signal = new AbortController().signal) => {
+function inTransaction<Tx, Input>(
+  handle: OrmHandler<Tx, Input>,
+  transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>,
+): Handler<Input> {
+  checkWrappable(handle);
+  const handler: Handler<Input> = async (db, message, signal = new AbortController().signal) => {
     let result: Promise<unknown> | undefined;
     nestingOf(db)?.shareNext();
     await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message, signal))));
@@ -77,11 +88,11 @@ function inTransaction<Tx>(handle: OrmHandler<Tx>, transact: (db: PoolClient, bo
 const offers = new AsyncLocalStorage<PoolClient[]>();
 
 /** For ORMs that take connections only from their pool. They get one that has nothing but the handler's connection. */
-function withLendingPool<Orm, Tx>(
+function withLendingPool<Orm, Tx, Input>(
   create: (pool: Pool) => Orm,
-  handle: OrmHandler<Tx>,
+  handle: OrmHandler<Tx, Input>,
   transact: (orm: Orm, body: Body<Tx>) => Promise<unknown>,
-): Handler {
+): Handler<Input> {
   if (typeof create !== "function") throw wrongType("the first argument", "a function that makes a client from a pool", create);
   const refuse = (): Promise<never> => Promise.reject(new Error("this client only begins the handler's transaction: use that"));
   const orm = create(Object.assign(new Pool(), { connect: async () => offers.getStore()?.pop() ?? refuse(), query: refuse }));

@@ -12,7 +12,10 @@ export interface Policy {
   leaseMs: number;
   /** A handler that runs longer has failed: its signal is aborted, and its transaction ends. The default is no limit. */
   timeoutMs?: number | undefined;
-  /** How many messages may share a transaction in processBatch() and work(). The default is 1. Not for handlers that change a cache. */
+  /**
+   * How many messages may share a transaction in processBatch() and work(). The default is 1, or 500 for a bulk() handler.
+   * Not for handlers that change a cache.
+   */
   batchSize?: number | undefined;
   /** How many contexts processBatch() handles at once, each on its own connection. The default is 1. It does not apply to work(). */
   concurrency?: number | undefined;
@@ -40,6 +43,7 @@ export interface Settings extends Policy {
   name: string;
   schema: string;
   logger: Logger;
+  isBulk: boolean;
   batchSize: number;
   concurrency: number;
   pollIntervalMs: number;
@@ -47,11 +51,15 @@ export interface Settings extends Policy {
 
 /** The inbox's limit for a poll or a batch. */
 export const MAX_MESSAGES = 10_000;
+/** The payloads of a batch or a list stay within this size. */
+export const MAX_PAYLOAD_BYTES = 4 * 2 ** 20;
+const DEFAULT_LIST_SIZE = 500;
 
 /** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
-export function checkedSettings(name: string, given: Options): Settings {
+export function checkedSettings(name: string, given: Options, isBulk: boolean): Settings {
   const { schema = "inbox", maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
-  const { batchSize = 1, concurrency = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
+  const { batchSize = isBulk ? DEFAULT_LIST_SIZE : 1 } = given;
+  const { concurrency = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
   checkName("the consumer's name", name);
   checkName("schema", schema);
   checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
@@ -66,7 +74,8 @@ export function checkedSettings(name: string, given: Options): Settings {
     throw new RangeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}"`);
   }
   if (typeof logger?.warn !== "function") throw wrongType("logger", "an object with a method warn", logger);
-  return { name, schema, logger, maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, concurrency, pollIntervalMs, shutdownTimeoutMs, isolation };
+  const policy = { maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, concurrency, pollIntervalMs, shutdownTimeoutMs, isolation };
+  return { name, schema, logger, isBulk, ...policy };
 }
 
 export function checkCount(name: string, value: number, max: number): void {

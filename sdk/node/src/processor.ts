@@ -1,14 +1,15 @@
-// Takes messages, runs their handlers, and records their failures: one by one, or in batches.
+// Takes messages, runs their handlers, and records their failures: one by one, in batches, or as lists.
 
 import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
+import { nextList, splitAfterFailure, splitAfterOutage } from "./bulk.js";
 import { decisionOf, isInterruption, kindOf, mayBeInvalid, Postpone } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";
 import { logFailure, warnOnce } from "./log.js";
-import type { Job } from "./message.js";
-import type { Settings } from "./policy.js";
+import { payloadBytes, type Job } from "./message.js";
+import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
 import { Span } from "./telemetry.js";
 import { nextTurn, now } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
@@ -22,13 +23,12 @@ const MIN_DELAY_MS = 100;
 /** A handler that takes this long may have met the batch's lock_timeout of 20 ms, and swallowed the error (W41). */
 const SLOW_HANDLER_MS = 18;
 const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or more`);
-const MAX_BATCH_BYTES = 4 * 2 ** 20;
 /** Another process may finish a message, and then we never see it again. */
 const MAX_LOSSES = 10_000;
 
 export class Processor {
   readonly inbox: Inbox;
-  readonly size: BatchSize;
+  readonly #size: BatchSize;
   readonly #runner: Runner;
   readonly #settings: Settings;
   /** The open transactions, each with the time at which its running handler has started. */
@@ -39,9 +39,14 @@ export class Processor {
 
   constructor(inbox: Inbox, runner: Runner, settings: Settings, size: BatchSize) {
     this.inbox = inbox;
-    this.size = size;
+    this.#size = size;
     this.#runner = runner;
     this.#settings = settings;
+  }
+
+  /** How many messages the next transaction may have. */
+  get size(): number {
+    return this.#settings.isBulk ? this.#settings.batchSize : this.#size.current;
   }
 
   get isCancelled(): boolean {
@@ -78,18 +83,22 @@ export class Processor {
   }
 
   /**
-   * Processes the first job, or a batch that begins with it, and returns their outcomes. A failed batch returns none,
+   * Processes the first job, or a batch or list that begins with it, and returns their outcomes. A failed one returns none,
    * and the next calls go another way. Only a message that runs by itself can make it reject, apart from cancel().
    */
   async processNext(jobs: Job[]): Promise<Outcome[]> {
     const [first] = jobs;
     if (first === undefined) return [];
-    const batch = nextBatch(jobs, this.size.current);
+    if (this.#settings.isBulk) {
+      const list = nextList(jobs, this.size);
+      return list.length > 1 ? this.#processList(list) : [await this.process(first)];
+    }
+    const batch = nextBatch(jobs, this.size);
     if (batch.length >= MIN_BATCH) return this.#processBatch(batch);
 
     const start = now();
     const outcome = await this.process(first);
-    if (outcome === "processed" || outcome === "not_taken") this.size.afterSingle(now() - start);
+    if (outcome === "processed" || outcome === "not_taken") this.#size.afterSingle(now() - start);
     return [outcome];
   }
 
@@ -106,7 +115,7 @@ export class Processor {
       return await this.#transact(async (transaction) => {
         if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
         taken = transaction;
-        await this.#finish(transaction, [await this.#handle(transaction, job)]);
+        await this.#finish(transaction, [await this.#handle(transaction, [job])]);
         return "processed";
       });
     } catch (error) {
@@ -114,8 +123,7 @@ export class Processor {
       const decision = decisionOf(error);
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       span.fail(error);
-      const isBlameless = !decision && (isOutage(error) || (!taken && isInterruption(error)));
-      if (isBlameless) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
+      if (isBlameless(error, taken !== undefined)) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
       // Any other error of the take may never pass, and the broker's lag shows that (W10).
       if (!taken && !job.isPolled && !mayBeInvalid(error)) throw error;
       const lost = taken?.lost;
@@ -130,7 +138,7 @@ export class Processor {
   /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
   async #processBatch(jobs: Job[]): Promise<Outcome[]> {
     const start = now();
-    const { epoch } = this.size;
+    const { epoch } = this.#size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
@@ -141,14 +149,14 @@ export class Processor {
           const span = this.#newSpan(job);
           spans.set((running = job), span);
           const began = now();
-          loans.push(await span.run(() => this.#handle(transaction, job)));
+          loans.push(await span.run(() => this.#handle(transaction, [job])));
           if (now() - began >= SLOW_HANDLER_MS) throw SLOW_HANDLER;
         }
         running = undefined;
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
-      this.size.afterBatch(epoch, now() - start, jobs.length);
+      this.#size.afterBatch(epoch, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (spans.get(job) ?? this.#newSpan(job)).end(outcome);
@@ -157,10 +165,33 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.size.afterFailedBatch(epoch, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      this.#size.afterFailedBatch(epoch, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
-      if (this.size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
+      if (this.#size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";
+      return [];
+    }
+  }
+
+  /** Never records a failure, because any message of the list may have caused it (W43). */
+  async #processList(jobs: Job[]): Promise<Outcome[]> {
+    const span = new Span(this.#settings.name, jobs.map((it) => it.message));
+    let taken: Job[] = [];
+    const takeAndHandle = async (transaction: Transaction): Promise<Outcome[]> => {
+      const areTaken = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
+      taken = jobs.filter((_, index) => areTaken[index]);
+      if (taken.length > 0) await this.#finish(transaction, [await this.#handle(transaction, taken)]);
+      return areTaken.map((it) => (it ? "processed" : "not_taken"));
+    };
+    try {
+      const outcomes = await span.run(() => this.#transact(takeAndHandle));
+      span.end(taken.length > 0 ? "processed" : "not_taken", outcomes);
+      return outcomes;
+    } catch (error) {
+      span.end("repeated");
+      if (this.#cancellation) throw this.#cancellation;
+      if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
+      else splitAfterFailure(jobs);
       return [];
     }
   }
@@ -177,10 +208,10 @@ export class Processor {
     return new Span(this.#settings.name, job.message);
   }
 
-  #handle(transaction: Transaction, job: Job): Promise<Loan> {
+  #handle(transaction: Transaction, jobs: Job[]): Promise<Loan> {
     const state = this.#open.get(transaction) ?? {};
     state.handlerSince = now();
-    return this.#runner.run(transaction, job).finally(() => (state.handlerSince = undefined));
+    return this.#runner.run(transaction, jobs).finally(() => (state.handlerSince = undefined));
   }
 
   /** An ORM sends a query that nobody awaits only some promises later. Its refusal must come before the COMMIT. */
@@ -201,12 +232,17 @@ export class Processor {
   }
 }
 
+/** Whether the failure is an outage or an interrupted take, neither of which is a message's fault (W10). */
+function isBlameless(error: unknown, isTaken: boolean): boolean {
+  return !decisionOf(error) && (isOutage(error) || (!isTaken && isInterruption(error)));
+}
+
 /** The messages before one that has failed stay together, although the size has shrunk since. */
 function nextBatch(jobs: Job[], size: number): Job[] {
   let bytes = 0;
   const end = jobs.findIndex(({ message, runsAlone, isPolled }) => {
-    bytes += Buffer.byteLength(message.payloadText ?? message.payload ?? "");
-    return runsAlone || isPolled !== jobs[0]?.isPolled || bytes > MAX_BATCH_BYTES;
+    bytes += payloadBytes(message);
+    return runsAlone || isPolled !== jobs[0]?.isPolled || bytes > MAX_PAYLOAD_BYTES;
   });
   return jobs.slice(0, jobs[end]?.runsAlone === "failed" ? end : Math.min(size, end < 0 ? Infinity : end));
 }

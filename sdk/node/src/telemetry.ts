@@ -40,14 +40,19 @@ export function outsideOfTraces<T>(work: () => T): T {
   return loaded ? loaded.context.with(loaded.ROOT_CONTEXT, work) : work();
 }
 
-/** The span and the metrics of one attempt at a message. Nothing of its content, and no error's text, leaves the process. */
+interface Traced {
+  id: string | null;
+  headers?: object | null;
+}
+
+/** The span and the metrics of one attempt at a message or a list. No content, and no error's text, leaves the process. */
 export class Span {
   readonly #start = now();
   readonly #attributes: Record<string, string>;
   #span: Api.Span | undefined;
   #context: Api.Context | undefined;
 
-  constructor(consumer: string, { id, headers }: { id: string | null; headers?: object | null }) {
+  constructor(consumer: string, subject: Traced | Traced[]) {
     this.#attributes = {
       "messaging.system": SCOPE,
       "messaging.operation.name": "process",
@@ -55,8 +60,8 @@ export class Span {
       "messaging.destination.name": consumer,
     };
     withApi((api) => {
-      const parent = parentOf(api, headers ?? {});
-      const options = { kind: api.SpanKind.CONSUMER, attributes: { ...this.#attributes, "messaging.message.id": id ?? undefined } };
+      const { parent, attributes, links } = Array.isArray(subject) ? startOfList(api, subject) : startOfMessage(api, subject);
+      const options = { kind: api.SpanKind.CONSUMER, attributes: { ...this.#attributes, ...attributes }, links };
       this.#span = api.trace.getTracer(SCOPE).startSpan(`process ${consumer}`, options, parent);
       this.#context = api.trace.setSpan(parent, this.#span);
     });
@@ -74,18 +79,33 @@ export class Span {
     });
   }
 
-  /** `repeated` is not counted, because the message runs again after its batch was rolled back. */
-  end(outcome: string): void {
+  /** The metrics count each message by its own outcome. After `repeated`, the messages run again, and are counted then. */
+  end(outcome: string, ofMessages: string[] = [outcome]): void {
     const seconds = (now() - this.#start) / 1000;
     this.#attributes["inbox.outcome"] = outcome;
     withApi(() => this.#span?.setAttributes(this.#attributes).end());
     if (outcome === "repeated") return;
     withApi((api) => {
       const { consumed, duration } = instrumentsOf(api.metrics.getMeterProvider());
-      consumed.add(1, this.#attributes, this.#context);
-      duration.record(seconds, this.#attributes, this.#context);
+      for (const it of ofMessages) {
+        const attributes = { ...this.#attributes, "inbox.outcome": it };
+        consumed.add(1, attributes, this.#context);
+        duration.record(seconds, attributes, this.#context);
+      }
     });
   }
+}
+
+type Start = Pick<Api.SpanOptions, "attributes" | "links"> & { parent: Api.Context };
+
+function startOfMessage(api: typeof Api, { id, headers }: Traced): Start {
+  return { parent: parentOf(api, headers ?? {}), attributes: { "messaging.message.id": id ?? undefined } };
+}
+
+/** A span has only one parent, so a list links to the traces of its messages instead. */
+function startOfList(api: typeof Api, messages: Traced[]): Start {
+  const links = messages.flatMap((it) => spanContextIn(api, it.headers ?? {}) ?? []).map((context) => ({ context }));
+  return { parent: api.context.active(), attributes: { "messaging.batch.message_count": messages.length }, links };
 }
 
 /** The current span is closer than the producer's if it is in the same trace, as that of an instrumented Kafka client. */

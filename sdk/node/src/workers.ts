@@ -131,7 +131,7 @@ export class Workers {
 
   /** Starts what is due. Returns a suspect instead, after closing the gate for it. */
   async #poll(): Promise<Job | undefined> {
-    const [idle, size] = [this.#idle, this.#processor.size.current];
+    const [idle, size] = [this.#idle, this.#processor.size];
     await this.#leases.giveBackOwed();
     const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // A poll would have returned a second context if one were due, so the next one would be empty.

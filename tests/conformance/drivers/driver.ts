@@ -2,7 +2,7 @@
 
 import { createInterface } from "node:readline";
 import pg from "pg";
-import { Consumer, install, Permanent, Postpone, type Message, type Policy } from "sequential-inbox";
+import { bulk, Consumer, install, Permanent, Postpone, type Message, type Policy } from "sequential-inbox";
 
 const HOUR_MS = 3_600_000;
 
@@ -17,6 +17,7 @@ const options = {
   pollIntervalMs: setting("INBOX_POLL_INTERVAL", 1000),
   batchSize: setting("INBOX_BATCH_SIZE", 1),
   concurrency: setting("INBOX_CONCURRENCY", 1),
+  isolation: process.env.INBOX_ISOLATION as Policy["isolation"],
 };
 const queue: Message[] = [];
 let working = 0;
@@ -68,11 +69,21 @@ async function handle(name: string, db: pg.PoolClient, m: Message, signal: Abort
     case "wrapped_postpone": return wrap(new Postpone(HOUR_MS));
     case "wrapped_deadlock": return db.query("SELECT deadlock()").catch(wrap);
     case "pass_on": return consumer(`other.${name}`).put(m);
+    case "borrow": return pool.query("SELECT 1");
     case "stall": return stall(again, signal);
     case "late": return effect(previous, name, m).catch(() => {});
     case "parallel": return failBesideBranches(again);
     case "lazy": return lazy();
     default: return undefined;
+  }
+}
+
+async function handleList(name: string, db: pg.PoolClient, list: Message[], signal: AbortSignal): Promise<void> {
+  console.warn(`list: ${list.map((it) => it.id).join(" ")}`);
+  try {
+    for (const m of list) await handle(name, db, m, signal);
+  } finally {
+    list.reverse().splice(0);
   }
 }
 
@@ -103,7 +114,8 @@ async function failBesideBranches(write: () => Promise<unknown>): Promise<never>
 const consumers = new Map<string, Consumer>();
 
 function replaceConsumer(name: string, policy: Partial<Policy> = {}): Consumer {
-  const created = new Consumer(pool, name, handle.bind(null, name), { ...options, ...policy });
+  const handler = process.env.INBOX_BULK ? bulk(handleList.bind(null, name)) : handle.bind(null, name);
+  const created = new Consumer(pool, name, handler, { ...options, ...policy });
   consumers.set(name, created);
   return created;
 }

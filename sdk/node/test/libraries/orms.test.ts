@@ -9,7 +9,7 @@ import { pgTable, text } from "drizzle-orm/pg-core";
 import createKnex, { type Knex } from "knex";
 import { Kysely, PostgresDialect, sql as kyselySql, type Transaction } from "kysely";
 import type pg from "pg";
-import { Consumer, Permanent, withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm, type Handler, type Message } from "sequential-inbox";
+import { bulk, Consumer, Permanent, withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm, type Handler, type Message } from "sequential-inbox";
 import { DataSource, EntitySchema, type EntityManager } from "typeorm";
 import { PrismaClient, type Prisma } from "../generated/client.js";
 import { billing, book, column, connectionString, drain, lastError, ledger, memoryLogger, pool, runProgram } from "../support.js";
@@ -33,6 +33,7 @@ type DrizzleTransaction = Parameters<Parameters<ReturnType<typeof createDrizzle>
 
 interface Orm<Tx> {
   wrap(handle: (tx: Tx, message: Message) => Promise<unknown>): Handler;
+  wrapBulk(handle: (tx: Tx, messages: Message[]) => Promise<unknown>): Handler;
   /** A transaction of the application's global client. */
   transact(body: (tx: Tx) => Promise<unknown>): Promise<unknown>;
   nest?(tx: Tx, body: (tx: Tx) => Promise<unknown>): Promise<unknown>;
@@ -42,6 +43,7 @@ interface Orm<Tx> {
 
 testOrm<DrizzleTransaction>("Drizzle", {
   wrap: (handle) => withDrizzle((pool) => drizzle(pool, { schema }), (tx, message) => handle(typed(tx), message)),
+  wrapBulk: (handle) => bulk(withDrizzle((pool) => drizzle(pool, { schema }), (tx, list) => handle(typed(tx), typed(list)))),
   transact: (body) => createDrizzle(pool).transaction(body),
   nest: (tx, body) => tx.transaction(body),
   insert: (tx, id) => tx.insert(schema.ledger).values({ message_id: id }),
@@ -49,12 +51,14 @@ testOrm<DrizzleTransaction>("Drizzle", {
 });
 testOrm<Transaction<Database>>("Kysely", {
   wrap: (handle) => withKysely((pool) => new Kysely<Database>({ dialect: new PostgresDialect({ pool }) }), (tx, message) => handle(typed(tx), message)),
+  wrapBulk: (handle) => bulk(withKysely((pool) => createKysely(pool), (tx, list) => handle(typed(tx), typed(list)))),
   transact: (body) => createKysely(pool).transaction().execute(body),
   insert: (tx, id) => tx.insertInto("ledger").values({ message_id: id }).execute(),
   raw: (tx, text) => kyselySql.raw(text).execute(tx),
 });
 testOrm<Prisma.TransactionClient>("Prisma", {
   wrap: (handle) => withPrisma((pool) => new PrismaClient({ adapter: new PrismaPg(pool) }), (tx, message) => handle(typed(tx), message)),
+  wrapBulk: (handle) => bulk(withPrisma((pool) => createPrisma(pool), (tx, list) => handle(typed(tx), typed(list)))),
   transact: (body) => createPrisma(pool).$transaction(body, { maxWait: 120_000, timeout: 120_000 }),
   nest: (tx, body) => tx.$transaction(body),
   insert: (tx, id) => tx.ledger.create({ data: { messageId: id } }),
@@ -62,6 +66,7 @@ testOrm<Prisma.TransactionClient>("Prisma", {
 });
 testOrm<EntityManager>("TypeORM", {
   wrap: (handle) => withTypeOrm(dataSource, (tx, message) => handle(typed(tx), message)),
+  wrapBulk: (handle) => bulk(withTypeOrm(dataSource, (tx, list) => handle(typed(tx), typed(list)))),
   transact: (body) => dataSource.transaction(body),
   nest: (tx, body) => tx.transaction(body),
   insert: (tx, id) => tx.save(Entry, { message_id: id }),
@@ -69,6 +74,7 @@ testOrm<EntityManager>("TypeORM", {
 });
 testOrm<Knex.Transaction>("Knex", {
   wrap: (handle) => withKnex(knex, (tx, message) => handle(typed(tx), message)),
+  wrapBulk: (handle) => bulk(withKnex(knex, (tx, list) => handle(typed(tx), typed(list)))),
   transact: (body) => knex.transaction(body),
   nest: (tx, body) => tx.transaction(body),
   insert: (tx, id) => tx("ledger").insert({ message_id: id }),
@@ -80,7 +86,7 @@ function typed<Tx>(tx: Tx, ..._missing: 0 extends 1 & Tx ? [never] : [Tx] extend
   return tx;
 }
 
-function testOrm<Tx extends Within>(name: string, { wrap, transact, nest, insert, raw }: Orm<Tx>): void {
+function testOrm<Tx extends Within>(name: string, { wrap, wrapBulk, transact, nest, insert, raw }: Orm<Tx>): void {
   test(`${name}: concurrent handlers each write in their message's transaction`, async () => {
     const consumer = billing(wrap(async (tx, { id, attempts }) => {
       await insert(tx, `${id} at attempt ${attempts}`);
@@ -97,6 +103,15 @@ function testOrm<Tx extends Within>(name: string, { wrap, transact, nest, insert
     const consumer = billing(wrap(async (tx, { id }) => insert(tx, String(id))), { batchSize: 4 });
     await consumer.processBatch([1, 2, 3, 4].map((id) => ({ id })));
     assert.deepEqual(await column("SELECT count(*)::int FROM ledger GROUP BY xmin::text"), [4]);
+  });
+
+  test(`${name}: a bulk handler writes its list in one transaction, and a failed list leaves nothing`, async () => {
+    const consumer = billing(wrapBulk(async (tx, messages) => {
+      await insert(tx, messages.map((it) => it.id).join(""));
+      if (messages.some((it) => it.id === "d")) throw new Permanent("after the write");
+    }));
+    const outcomes = await consumer.processBatch([..."abcdefghij"].map((id) => ({ id })));
+    assert.deepEqual([outcomes.indexOf("dead_letter"), await ledger()], [3, ["ab", "c", "ef", "gh", "ij"]]);
   });
 
   test(`${name}: a deadlock uses no attempt, a swallowed error fails, and a kept transaction writes nothing`, async () => {
@@ -196,12 +211,26 @@ test("a global client is refused before the handler runs", async () => {
   assert.match(await lastError(), /make its client from the given pool/);
 });
 
-test("wrapped handlers under one name are told apart", async () => {
-  const [logger, stop, pay] = [memoryLogger(), new AbortController(), async () => "paid"];
-  const work = (handle: typeof pay) => billing(withKnex(knex, handle), { logger }).work(1, stop.signal);
-  const results = Promise.allSettled([work(pay), work(pay), work(async () => "refunded")]);
-  stop.abort();
-  assert.deepEqual([(await results).map((it) => it.status), logger.lines], [["fulfilled", "fulfilled", "rejected"], []]);
+test("bulk() inside an ORM's wrapper is refused", () => {
+  // @ts-expect-error
+  assert.throws(() => withKnex(knex, bulk(async () => {})), /must be the outermost wrapper/);
 });
+
+test("the types of a wrapped handler for single messages need no consumer around it", async () => {
+  const inferred = withKnex(knex, async (_, message) => typed(message).id);
+  const wider = withKnex(knex, async (_, message: { id: unknown }) => message.id);
+  const explicit = withKnex<Knex.Transaction>(knex, async (_, message) => message.id);
+  for (const [id, handle] of [inferred, wider, explicit].entries()) assert.equal(await billing(handle).process({ id }), "processed");
+});
+
+for (const isBulk of [false, true]) {
+  test(`wrapped ${isBulk ? "bulk handlers" : "handlers"} under one name are told apart`, async () => {
+    const [logger, stop, pay] = [memoryLogger(), new AbortController(), async () => "paid"];
+    const wrap = (handle: typeof pay): Handler => (isBulk ? bulk(withKnex(knex, handle)) : withKnex(knex, handle));
+    const results = Promise.allSettled([pay, pay, async () => "refunded"].map((it) => billing(wrap(it), { logger }).work(1, stop.signal)));
+    stop.abort();
+    assert.deepEqual([(await results).map((it) => it.status), logger.lines], [["fulfilled", "fulfilled", "rejected"], []]);
+  });
+}
 
 test("the unchanged 0.8.0/program.js, which uses the ORMs", () => runProgram("0.8.0/program.js"));

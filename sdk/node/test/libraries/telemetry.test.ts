@@ -7,7 +7,7 @@ import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-ho
 import { CompositePropagator, W3CBaggagePropagator, W3CTraceContextPropagator } from "@opentelemetry/core";
 import { AggregationTemporality, MeterProvider, MetricReader, type Histogram } from "@opentelemetry/sdk-metrics";
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor, type ReadableSpan } from "@opentelemetry/sdk-trace-base";
-import { Consumer, Postpone, type Message } from "sequential-inbox";
+import { bulk, Consumer, Postpone, type Message } from "sequential-inbox";
 import { billing, book, column, pool, workUntil } from "../support.js";
 
 class Reader extends MetricReader {
@@ -134,6 +134,27 @@ test("each message of a batch has its span, and a run that is rolled back is not
   ]);
   assert.deepEqual(spans().map((it) => runs.get(idOf(it))), ["a", "b", undefined, "c", "d", "fails", "d", "fails", "e", "f"]);
   assert.deepEqual(await counts(), { processed: 6, not_taken: 1, retry: 1 });
+});
+
+test("a list has one span, which links to its messages' traces, and the metrics count each message once", async () => {
+  const [caller, ...producers] = ["poll", "send", "send"].map((it) => tracer.startSpan(it));
+  const [first, second] = producers.map((it) => ({ traceparent: traceparent(it) }));
+  const current: unknown[] = [];
+  const consumer = billing(bulk(async (_, messages) => {
+    current.push(idOf(trace.getActiveSpan()));
+    assert(messages.every((it) => it.id !== "fails"));
+  }));
+  await within(caller, () => consumer.processBatch([{ id: "a", headers: first }, { id: "a" }, { id: "b", headers: second }]));
+  await consumer.processBatch([{ id: "c" }, { id: "fails" }]);
+
+  const [list] = spans();
+  assert.deepEqual(list.attributes, { ...COMMON, "messaging.batch.message_count": 3, "inbox.outcome": "processed" });
+  assert.deepEqual([list.parentSpanContext?.spanId, list.links.map((it) => it.context.spanId)], [idOf(caller), producers.map(idOf)]);
+  assert.deepEqual(spans().map((it) => it.attributes["inbox.outcome"]), ["processed", "repeated", "processed", "retry"]);
+  assert.deepEqual(current, spans().map(idOf));
+  const { "messaging.client.consumed.messages": counter, "messaging.process.duration": histogram } = await collect();
+  assert.deepEqual(counter.dataPoints.map((it) => `${it.value} ${it.attributes["inbox.outcome"]}`), ["3 processed", "1 not_taken", "1 retry"]);
+  assert.deepEqual(histogram.dataPoints.map((it) => (it.value as Histogram).count), [3, 1, 1]);
 });
 
 test("a call that rejects has the outcome error", async () => {
