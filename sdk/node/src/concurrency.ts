@@ -4,9 +4,10 @@ import type { Pool } from "pg";
 import { MIN_BATCH } from "./batch-size.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import type { Job } from "./message.js";
+import { holdsPermit, Permits } from "./permits.js";
 import type { Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
-import { Workers } from "./workers.js";
+import { isRefusedConnection } from "./transaction.js";
 
 /** A job, and its place in the call. */
 interface Entry {
@@ -14,38 +15,52 @@ interface Entry {
   readonly index: number;
 }
 
-/** After an error, it starts no further transaction, and rejects when the running ones have ended. */
+/** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
-  const { batchSize, isBulk } = settings;
-  const concurrency = Math.min(settings.concurrency, isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity);
   const entries = jobs.map((job, index) => ({ job, index }));
-  // A crash would count against each suspect that is running (W20).
-  const groups = concurrency === 1 || jobs.some((it) => it.runsAlone) ? [entries] : groupsOf(entries);
+  const concurrency = holdsPermit() ? 1 : settings.concurrency;
+  const permits = concurrency === 1 ? Permits.unlimited : Permits.of(pool);
+  // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
+  const runsInTurn = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
+  const groups = runsInTurn ? [entries] : groupsOf(entries);
+  const worthwhile = settings.isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity;
+  const tasks = Math.min(concurrency, worthwhile, groups.length, permits.total);
   const outcomes: Outcome[] = [];
   const errors: unknown[] = [];
-  const tasks = new Set<Promise<unknown>>();
+  // Without this, a finished call would wait until its idle tasks had passed the queue for permits.
+  const finished = new AbortController();
+  let unfinished = jobs.length;
 
-  async function processInTurn(share: Entry[]): Promise<void> {
+  /** Returns whether the task can go on. */
+  async function processShare(isOnlyTask: boolean): Promise<boolean> {
+    const size = Math.min(processor.size, Math.ceil(jobs.length / tasks));
+    const share = takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
     try {
       while (share.length > 0 && errors.length === 0) {
-        const next = await processor.processNext(share.slice(0, batchSize).map((it) => it.job));
+        // If the processor connected, it would postpone a message after a refusal, although another task could run it.
+        const connected = isOnlyTask ? undefined : await processor.inbox.connect();
+        const next = await processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
         for (const outcome of next) outcomes[share.shift()!.index] = outcome;
+        unfinished -= next.length;
       }
+      return true;
     } catch (error) {
-      errors.push(error);
+      if (!isOnlyTask && isRefusedConnection(error)) groups.unshift(share);
+      else errors.push(error);
+      return false;
+    } finally {
+      if (unfinished === 0 || errors.length > 0) finished.abort(null); // the default reason costs a stack trace
     }
   }
 
-  while (groups.length > 0 && errors.length === 0) {
-    if (tasks.size === 0 || (tasks.size < concurrency && hasRoom(pool))) {
-      const size = Math.min(processor.size, Math.ceil(jobs.length / concurrency));
-      const task: Promise<unknown> = processInTurn(takeShare(groups, size)).then(() => tasks.delete(task));
-      tasks.add(task);
-    } else {
-      await Promise.race(tasks);
+  async function runTask({ isOnlyTask }: { isOnlyTask: boolean }): Promise<void> {
+    while (groups.length > 0 && errors.length === 0 && (await permits.take(finished.signal))) {
+      if (!(await permits.use(() => processShare(isOnlyTask)))) return;
     }
   }
-  await Promise.all(tasks);
+
+  if (tasks > 1) await Promise.all(Array.from({ length: tasks }, () => runTask({ isOnlyTask: false })));
+  await runTask({ isOnlyTask: true }); // also for what refused tasks have left behind
   if (errors.length > 0) throw errors[0];
   return outcomes;
 }
@@ -72,19 +87,9 @@ function keysOf({ job }: Entry): string[] {
 
 const longestFirst = (groups: Set<Entry[]>): Entry[][] => [...groups].sort((a, b) => b.length - a.length);
 
-/** Takes one group, or as many as fill a batch of this size. Their messages keep the caller's order. */
+/** Takes one group, or as many as fill a batch or a list of this size. Their messages keep the caller's order. */
 function takeShare(groups: Entry[][], size: number): Entry[] {
   let share = groups.shift() ?? [];
-  while (size >= MIN_BATCH && share.length < size && groups.length > 0) share = share.concat(groups.shift() ?? []);
+  while (share.length < size && groups.length > 0) share = share.concat(groups.shift() ?? []);
   return share.sort((a, b) => a.index - b.index);
-}
-
-/**
- * Whether a further task gets a connection without queueing, which could end in the pool's timeout. One stays free for
- * each idle worker, and one for other callers, such as a handler that uses the pool. A task asks for its connection as it
- * starts, so the pool's counts include it.
- */
-function hasRoom(pool: Pool): boolean {
-  const inDemand = pool.totalCount - pool.idleCount + pool.waitingCount;
-  return inDemand + Workers.idleOn(pool) + 1 < pool.options.max;
 }

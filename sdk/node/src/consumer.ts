@@ -10,6 +10,7 @@ import { logLostConnections } from "./log.js";
 import { jobOf, type Delivery, type Job, type Message } from "./message.js";
 import { reserveName } from "./names.js";
 import { originalOf } from "./orms.js";
+import { Permits } from "./permits.js";
 import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./policy.js";
 import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
@@ -42,6 +43,7 @@ export class Consumer {
     this.#runner = new Runner(handleList ?? ((db, [only], signal) => handle(db, only!, signal)), this.#settings);
     this.#processor = this.#newProcessor(MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
+    if (this.#settings.concurrency > 1) Permits.limit(pool);
     logLostConnections(pool, this.#settings.logger);
   }
 
@@ -90,8 +92,9 @@ export class Consumer {
 
   /**
    * Processes stored messages until `stop` is aborted, by default at SIGTERM or Ctrl-C. Running handlers then finish.
-   * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put().
-   * It survives an outage, but rejects if it may not poll, if the inbox is not installed, or if another handler works under this name.
+   * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put(). If one
+   * of its consumers has the option `concurrency`, workers and contexts instead take turns on all connections but one.
+   * The call survives an outage, but rejects if it may not poll, if the inbox is not installed, or if another handler works under this name.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {
     checkCount("the concurrency", concurrency, MAX_MESSAGES);
@@ -135,7 +138,7 @@ export class Consumer {
     return messages;
   }
 
-  /** The workers' processor still runs it, with their shutdown. */
+  /** Passes one message to an overridden process(). The workers' processor still runs it, so that their shutdown applies. */
   async #lendFirst([job]: Job[], processor: Processor): Promise<Outcome[]> {
     if (job === undefined) return [];
     const { messageId } = job.message;
@@ -156,7 +159,7 @@ export class Consumer {
     return new Processor(inbox, this.#runner, this.#settings, new BatchSize(firstSize, this.#settings.batchSize));
   }
 
-  /** A message that is not processed may be stored, and is then theirs. */
+  /** A message that is not processed may be stored, and the workers must then run it. */
   async #considerWorkers(outcomes: Outcome[]): Promise<void> {
     if (outcomes.every((it) => it === "processed")) return;
     for (const workers of this.#workers) workers.wakeFromLongWait();

@@ -37,6 +37,7 @@ export class Runner {
     const controller = new AbortController();
     const { timeoutMs } = this.#settings;
     const timer = timeoutMs === undefined ? undefined : after(timeoutMs, () => transaction.abort(timeoutError(timeoutMs)));
+    transaction.hasRunHandler = true;
     transaction.onAbort = (reason) => {
       clearTimeout(timer); // the handler may never end, and the process must be able to exit
       loan.revoke();

@@ -7,7 +7,7 @@ import type { Arguments, Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
 import { interval, now } from "./time.js";
-import { isLoss, Transaction, type Database } from "./transaction.js";
+import { isLoss, Transaction, type Database, type Modes } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
@@ -16,6 +16,8 @@ const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
 /** New connections may be read-only too. */
 const READ_ONLY_REPEATS = 4;
+/** At the role's default level, recording a conflict could fail with another conflict. */
+const RECORDING: Modes = { isolation: "read committed" };
 
 /**
  * Ends a batch's deadlock with another batch, and that of a handler whose second connection waits for its own batch
@@ -68,7 +70,7 @@ export class Inbox {
     await transaction.query(`${restore}SELECT ${this.#qualified("inbox_done")}()`);
   }
 
-  /** It is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
+  /** A put is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
   async put(message: Arguments): Promise<void> {
     const end = now() + PUT_REPEAT_MS;
     for (let repeats = 0, refusals = 0; ; repeats++) {
@@ -105,21 +107,21 @@ export class Inbox {
   }
 
   postpone(message: Arguments, delayMs: number): Promise<Recorded> {
-    return this.#commit("inbox_postpone", { ...message, delay: interval(delayMs) });
+    return this.#record("inbox_postpone", { ...message, delay: interval(delayMs) });
   }
 
   /** Ends the lease of a polled message, and of the rest of its run. Another process may be running it (W26). */
   async giveBack(message: Arguments): Promise<Recorded> {
     const transaction = await this.connect();
     const postpone = (): Promise<Recorded> => this.#callWithin(transaction, "inbox_postpone", { ...message, delay: interval(0) }, DEADLINE_MS);
-    return transaction.run(postpone, { isLocal: true, setUp: "SET LOCAL lock_timeout = 250" });
+    return transaction.run(postpone, { ...RECORDING, isLocal: true, setUp: "SET LOCAL lock_timeout = 250" });
   }
 
   /** `lost` is why the handler's connection has ended. */
   async recordFailure(message: Arguments, error: unknown, lost: Error | undefined): Promise<Recorded> {
     const isPermanent = decisionOf(error) instanceof Permanent;
     const record = (text: string): Promise<Recorded> =>
-      this.#commit("inbox_record_failure", {
+      this.#record("inbox_record_failure", {
         ...message,
         error: text,
         sqlstate: isPermanent ? null : sqlstateOf(error), // a conflict would be retried
@@ -135,9 +137,9 @@ export class Inbox {
     }
   }
 
-  async #commit<T>(name: string, args: Arguments): Promise<T> {
+  async #record<T>(name: string, args: Arguments): Promise<T> {
     const transaction = await this.connect();
-    return transaction.run(() => this.#call(transaction, name, args));
+    return transaction.run(() => this.#call(transaction, name, args), RECORDING);
   }
 
   /** For the calls that can wait for a handler. */

@@ -11,9 +11,9 @@ interface Submittable {
   callback?: Callback | undefined;
   handleError(error: Error, connection: unknown): void;
   on?(event: "error", listener: Callback): unknown;
-  /** Of pg-cursor. */
+  /** Only pg-cursor has a state. */
   state?: string;
-  /** Of pg-query-stream. */
+  /** pg-query-stream wraps a cursor. */
   cursor?: Submittable;
 }
 

@@ -43,7 +43,7 @@ export class Nesting {
   }
 
   #begin(control: Control): Promise<unknown> {
-    // Their statements would alternate on one connection, and the rollback of one would undo writes of the other.
+    // Two transactions would alternate on one connection, and the rollback of one would undo writes of the other.
     if (this.isOpen) this.#fail("the handler has begun two transactions at once: await the first, or use its savepoints");
     this.#open = this.#sharesNext ? "shared" : "savepoint";
     this.#sharesNext = false;

@@ -17,7 +17,10 @@ export interface Policy {
    * Not for handlers that change a cache.
    */
   batchSize?: number | undefined;
-  /** How many contexts processBatch() handles at once, each on its own connection. The default is 1. It does not apply to work(). */
+  /**
+   * How many contexts processBatch() handles at once, each on its own connection. The default is 1. work() has its own
+   * number. With the `isolation` "serializable", contexts run in turn, because they would conflict.
+   */
   concurrency?: number | undefined;
   /** The longest wait between polls. A longer one lets a serverless database sleep. The default is 1 second. */
   pollIntervalMs?: number | undefined;

@@ -69,10 +69,10 @@ export class Processor {
     for (const transaction of this.#open.keys()) transaction.abort(reason);
   }
 
-  async process(job: Job): Promise<Outcome> {
+  async process(job: Job, connected?: Transaction): Promise<Outcome> {
     const span = this.#newSpan(job);
     try {
-      const outcome = await span.run(() => this.#processAlone(job, span));
+      const outcome = await span.run(() => this.#processAlone(job, span, connected));
       span.end(outcome);
       return outcome;
     } catch (error) {
@@ -85,19 +85,20 @@ export class Processor {
   /**
    * Processes the first job, or a batch or list that begins with it, and returns their outcomes. A failed one returns none,
    * and the next calls go another way. Only a message that runs by itself can make it reject, apart from cancel().
+   * The take runs on `connected`, or else on a connection from the pool.
    */
-  async processNext(jobs: Job[]): Promise<Outcome[]> {
+  async processNext(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const [first] = jobs;
     if (first === undefined) return [];
     if (this.#settings.isBulk) {
       const list = nextList(jobs, this.size);
-      return list.length > 1 ? this.#processList(list) : [await this.process(first)];
+      return list.length > 1 ? this.#processList(list, connected) : [await this.process(first, connected)];
     }
     const batch = nextBatch(jobs, this.size);
-    if (batch.length >= MIN_BATCH) return this.#processBatch(batch);
+    if (batch.length >= MIN_BATCH) return this.#processBatch(batch, connected);
 
     const start = now();
-    const outcome = await this.process(first);
+    const outcome = await this.process(first, connected);
     if (outcome === "processed" || outcome === "not_taken") this.#size.afterSingle(now() - start);
     return [outcome];
   }
@@ -107,12 +108,12 @@ export class Processor {
     return this.#logged(job, error, recorded === "ignored" ? "not_taken" : recorded);
   }
 
-  async #processAlone(job: Job, span: Span): Promise<Outcome> {
+  async #processAlone(job: Job, span: Span, connected?: Transaction): Promise<Outcome> {
     const losses = this.#losses.get(job.key) ?? 0;
     this.#losses.delete(job.key);
     let taken: Transaction | undefined;
     try {
-      return await this.#transact(async (transaction) => {
+      return await this.#transact(connected, async (transaction) => {
         if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
         taken = transaction;
         await this.#finish(transaction, [await this.#handle(transaction, [job])]);
@@ -124,7 +125,7 @@ export class Processor {
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       span.fail(error);
       if (isBlameless(error, taken !== undefined)) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
-      // Any other error of the take may never pass, and the broker's lag shows that (W10).
+      // Any other error of the take may recur for ever. A postponement would hide it, whereas the broker's lag shows it (W10).
       if (!taken && !job.isPolled && !mayBeInvalid(error)) throw error;
       const lost = taken?.lost;
       return this.fail(job, error, lost).catch((refusal) => {
@@ -135,14 +136,14 @@ export class Processor {
     }
   }
 
-  /** Never records a failure: it may be caused by a neighbour, or by the short lock timeout (W35). */
-  async #processBatch(jobs: Job[]): Promise<Outcome[]> {
+  /** Never records a failure, because a neighbour or the batch's short lock timeout may have caused it (W35). */
+  async #processBatch(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const start = now();
     const { epoch } = this.#size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
-      const areTaken = await this.#transact(async (transaction, [before]) => {
+      const areTaken = await this.#transact(connected, async (transaction, [before]) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
         const loans: Loan[] = [];
         for (const job of jobs.filter((_, index) => results[index])) {
@@ -174,7 +175,7 @@ export class Processor {
   }
 
   /** Never records a failure, because any message of the list may have caused it (W43). */
-  async #processList(jobs: Job[]): Promise<Outcome[]> {
+  async #processList(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const span = new Span(this.#settings.name, jobs.map((it) => it.message));
     let taken: Job[] = [];
     const takeAndHandle = async (transaction: Transaction): Promise<Outcome[]> => {
@@ -184,7 +185,7 @@ export class Processor {
       return areTaken.map((it) => (it ? "processed" : "not_taken"));
     };
     try {
-      const outcomes = await span.run(() => this.#transact(takeAndHandle));
+      const outcomes = await span.run(() => this.#transact(connected, takeAndHandle));
       span.end(taken.length > 0 ? "processed" : "not_taken", outcomes);
       return outcomes;
     } catch (error) {
@@ -196,8 +197,12 @@ export class Processor {
     }
   }
 
-  async #transact<T>(work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>, setUp?: string): Promise<T> {
-    const transaction = await this.inbox.connect();
+  async #transact<T>(
+    connected: Transaction | undefined,
+    work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>,
+    setUp?: string,
+  ): Promise<T> {
+    const transaction = connected ?? (await this.inbox.connect());
     if (this.#cancellation) void transaction.kill();
     this.#open.set(transaction, {});
     const modes = { isolation: this.#settings.isolation, setUp };

@@ -26,6 +26,7 @@ function guardHandover(client: PoolClient): void {
 }
 
 const guardedPools = new WeakSet<Pool>();
+const refusals = new WeakSet<object>();
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
 
@@ -33,6 +34,9 @@ const losses = new WeakSet<object>();
 export function isOutage(error: unknown): boolean {
   return sqlstateOf(error) === "53100" || chainOf(error).some((it) => it instanceof DeadlineError || outages.has(Object(it)));
 }
+
+/** Whether the pool or the server has given no connection. */
+export const isRefusedConnection = (error: unknown): boolean => refusals.has(Object(error));
 
 /** Whether the failed transaction's connection was dead, silent or read-only. */
 export const isLoss = (error: unknown): boolean => chainOf(error).some((it) => losses.has(Object(it)));
@@ -45,7 +49,7 @@ export interface Database {
 }
 
 export interface Modes extends Pick<Policy, "isolation"> {
-  /** Its COMMIT does not wait for a standby, which needs no lease (W18). */
+  /** COMMIT does not wait for a standby, which needs no lease (W18). */
   isLocal?: boolean;
   /** Statements to send after BEGIN. The transaction's work gets their rows. */
   setUp?: string;
@@ -58,6 +62,8 @@ export class Transaction {
   onAbort: ((reason: Error) => void) | undefined;
   /** Why the connection is unusable. The errors of later queries do not say that, and a handler can swallow the first. */
   lost: Error | undefined;
+  /** After a handler, COMMIT runs its deferred triggers, and is not only the inbox's own statement. */
+  hasRunHandler = false;
   readonly #database: Database;
   #isCommitting = false;
   #state: "open" | "released" | "discarded" = "open";
@@ -75,6 +81,7 @@ export class Transaction {
     try {
       return new Transaction(database, await pool.connect());
     } catch (error) {
+      refusals.add(Object(error));
       outages.add(Object(error));
       throw error;
     }
@@ -142,8 +149,10 @@ export class Transaction {
       const results = await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
       return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
     } catch (error) {
-      // The database is read-only, or short of resources. In a handler's statement, the message may be the cause.
-      if (/^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
+      const sqlstate = sqlstateOf(error) ?? "";
+      // The database is read-only, or short of resources. In a handler's code, the message may have used them up.
+      const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
+      if (sqlstate === "25006" || (sqlstate.startsWith("53") && !runsHandlersCode)) outages.add(Object(error));
       throw silence ?? error;
     } finally {
       clearTimeout(timer);

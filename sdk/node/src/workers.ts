@@ -7,6 +7,7 @@ import * as gate from "./gate.js";
 import { Leases } from "./leases.js";
 import { warn } from "./log.js";
 import type { Job } from "./message.js";
+import { Permits } from "./permits.js";
 import { MAX_MESSAGES, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { runOf, runsOf, spread } from "./runs.js";
@@ -28,12 +29,14 @@ export interface Source {
   readonly pool: Pool;
   poll(maxMessages: number, maxPerContext: number): Promise<Job[]>;
   processNext(jobs: Job[]): Promise<Outcome[]>;
-  /** That of Backpressure. */
+  /** Tells the broker's reader, which may be waiting for the workers, how many messages they have finished. */
   report(finished: number): void;
 }
 
+/** Gives a share to a worker, and resolves when that worker is idle again. */
+type Start = (share: Job[]) => Promise<void>;
+
 export class Workers {
-  static readonly #active = new Set<Workers>();
   readonly #processor: Processor;
   readonly #settings: Settings;
   readonly #concurrency: number;
@@ -55,11 +58,6 @@ export class Workers {
     this.#stop = stop;
     this.#source = source;
     this.#leases = new Leases(processor.inbox, settings);
-  }
-
-  /** How many workers of all consumers may ask this pool for a connection at any time. */
-  static idleOn(pool: Pool): number {
-    return [...this.#active].filter((it) => it.#source.pool === pool).reduce((sum, it) => sum + it.#idle, 0);
   }
 
   get #idle(): number {
@@ -90,7 +88,6 @@ export class Workers {
     const { shutdownTimeoutMs } = this.#settings;
     let timer: NodeJS.Timeout | undefined;
     let unlisten = (): void => {};
-    Workers.#active.add(this);
     await new Promise<void>((resolve, reject) => {
       const cancel = (): void => {
         this.#processor.cancel(Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" }));
@@ -103,7 +100,6 @@ export class Workers {
       });
       this.#loop().finally(() => this.#finish()).then(resolve, reject);
     }).finally(() => {
-      Workers.#active.delete(this);
       unlisten();
       clearTimeout(timer);
     });
@@ -116,10 +112,16 @@ export class Workers {
         await this.#woken.wait(Infinity);
         continue;
       }
+      // The permit comes before the poll, so that no lease runs during this wait.
+      const permits = Permits.of(this.#source.pool);
+      if (!(await permits.take(this.#stop))) return;
+      if (gate.isClosed() || this.#stop.aborted) {
+        permits.release(1);
+        continue;
+      }
       this.#waitMs = Math.min(Math.max(2 * this.#waitMs, FIRST_WAIT_MS), this.#settings.pollIntervalMs);
       try {
-        const suspect = await gate.track(this.#poll());
-        if (suspect) await this.#runAlone(suspect);
+        await this.#pollAndStart(permits);
       } catch (error) {
         await this.#afterFailedPoll(error);
         continue;
@@ -129,17 +131,35 @@ export class Workers {
     }
   }
 
+  /** The caller has taken one permit. Polls for as many idle workers as get one, and releases those that stay unused. */
+  async #pollAndStart(permits: Permits): Promise<void> {
+    let unused = 1 + permits.takeFree(this.#idle - 1);
+    const start: Start = (share) => {
+      unused--;
+      return this.#start(share, permits);
+    };
+    try {
+      const suspect = await gate.track(this.#poll(unused, start));
+      if (suspect === undefined) return;
+      permits.release(unused - 1);
+      unused = 1;
+      await this.#runAlone(suspect, start);
+    } finally {
+      permits.release(unused);
+    }
+  }
+
   /** Starts what is due. Returns a suspect instead, after closing the gate for it. */
-  async #poll(): Promise<Job | undefined> {
-    const [idle, size] = [this.#idle, this.#processor.size];
+  async #poll(workers: number, start: Start): Promise<Job | undefined> {
+    const { size } = this.#processor;
     await this.#leases.giveBackOwed();
-    const jobs = await this.#source.poll(Math.min(idle * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
+    const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // A poll would have returned a second context if one were due, so the next one would be empty.
     if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
     this.#setHadResult(jobs.length > 0);
     const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect === undefined) {
-      for (const share of spread(jobs, idle)) void this.#start(share);
+      for (const share of spread(jobs, workers)) void start(share);
     } else if (gate.isClosed()) {
       await this.#leases.giveBack(jobs);
     } else {
@@ -149,11 +169,11 @@ export class Workers {
     return undefined;
   }
 
-  async #runAlone(suspect: Job): Promise<void> {
+  async #runAlone(suspect: Job, start: Start): Promise<void> {
     const { leaseMs } = this.#settings;
     const leaseEnd = now() + leaseMs;
     // If its lease expired while another consumer's poll hangs, that would count as a crash.
-    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), this.#start([suspect]));
+    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), start([suspect]));
     else await this.#leases.giveBack([suspect]);
     await gate.open();
   }
@@ -180,8 +200,8 @@ export class Workers {
     this.#source.report(0);
   }
 
-  #start(share: Job[]): Promise<void> {
-    const worker: Promise<void> = this.#workOn(share).then(() => {
+  #start(share: Job[], permits: Permits): Promise<void> {
+    const worker: Promise<void> = permits.use(() => this.#workOn(share)).then(() => {
       this.#running.delete(worker);
       this.#source.report(0);
       this.wake();

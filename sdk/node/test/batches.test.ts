@@ -64,6 +64,22 @@ test("batches that fail together shrink the size once", async () => {
   assert.deepEqual(await sizes(), [5, 1]); // 8 × 0.7 = 5.6
 });
 
+test("batches that one stall has slowed down shrink the size once", async () => {
+  const consumer = billing(async (db, message) => {
+    if (message.id === "31") {
+      await db.query("SET LOCAL idle_in_transaction_session_timeout = 0"); // the batch's 2 seconds must not end this wait
+      await first;
+    }
+    await book(db, message);
+  }, { batchSize: 8 });
+  await consumer.processBatch(messages(1, 22));
+  pool.once("acquire", () => (now += 250));
+  const first = consumer.processBatch(messages(23, 30));
+  await consumer.processBatch(messages(31, 36));
+  await consumer.processBatch(messages(41, 47));
+  assert.deepEqual((await sizes()).slice(4), [8, 6, 6, 1]); // 8 × 200 / 250 = 6.4, whereas the second batch would give 4.8
+});
+
 test("a fast batch raises the size although another one has failed meanwhile", async () => {
   const failing = new Set(["23"]);
   const handle: Handler = async (db, message) => {

@@ -1,11 +1,11 @@
-// The option concurrency. Handlers wait for each other, so no test depends on a clock.
+// The option concurrency, where the conformance suite has no case. Handlers wait for each other, so no test depends on a clock.
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
 import pg from "pg";
 import { Consumer, type Delivery } from "sequential-inbox";
-import { billing, book, column, connectionString, ledger, pool, until } from "./support.js";
+import { billing, book, connectionString, INSERT, ledger, pool, until, workUntil } from "./support.js";
 
 /** The first letter of an id is its context. */
 const messages = (ids: string): Delivery[] => ids.split(" ").map((id) => ({ id, context: id[0] }));
@@ -21,23 +21,10 @@ function watchedPool(t: TestContext, max: number): { pool: pg.Pool; peak: number
   return watched;
 }
 
-test("other contexts pass a slow one and a failed handler, and the outcomes keep the order of the messages", async () => {
-  const outcomes = await billing(async (db, message) => {
-    if (message.id === "a1") await until("count(*) = 3 FROM ledger");
-    assert.notEqual(message.id, "b1");
-    await book(db, message);
-  }, { concurrency: 2 }).processBatch(messages("a1 b1 c1 a2 b2 d1 d2"));
-  assert.deepEqual(outcomes, ["processed", "retry", "processed", "processed", "not_taken", "processed", "processed"]);
-  assert.deepEqual(await ledger(), ["d1", "d2", "c1", "a1", "a2"]);
-});
-
 const groupings: Record<string, [Delivery[], tasks: number]> = {
   "no messages": [[], 0],
-  "more contexts than the concurrency": [messages("a1 b1 c1 d1 e1 f1"), 4],
   "one context as a number, a text and bytes": [[7, "7", 7n, Buffer.from("7")].map((context, id) => ({ id, context })), 1],
   "an invalid context and its stored form": [["a\0", Buffer.from("a\0"), "\\x6100"].map((context, id) => ({ id, context })), 1],
-  "two ids without a context": [[{ id: 1 }, { id: "1", context: null }, { id: 2 }], 2],
-  "three contexts, of which two share an id": [[...messages("a1 b1 c1"), { id: "a1", context: "b" }, ...messages("a2 b2")], 2],
   "suspects": [[{ id: 1, alone: true }, { id: 2, alone: true }], 1],
 };
 for (const [name, [deliveries, tasks]] of Object.entries(groupings)) {
@@ -49,22 +36,6 @@ for (const [name, [deliveries, tasks]] of Object.entries(groupings)) {
   });
 }
 
-test("after an error, no context goes on, and the call waits for the running handler", async (t) => {
-  await pool.query("ALTER TABLE inbox.sequenced_message ADD CONSTRAINT refuse CHECK (idempotence_id <> 'a1')");
-  t.after(() => pool.query("ALTER TABLE inbox.sequenced_message DROP CONSTRAINT refuse"));
-  const own = watchedPool(t, 10).pool;
-  let releases = 0;
-  // a1 has two transactions: that of its handler, and the one that cannot record the failure.
-  const hasFailed = new Promise<void>((resolve) => own.on("release", () => ++releases === 2 && resolve()));
-  const consumer = new Consumer(own, "billing", async (db, message) => {
-    assert.notEqual(message.id, "a1");
-    await hasFailed;
-    await book(db, message);
-  }, { concurrency: 2 });
-  await assert.rejects(consumer.processBatch(messages("a1 a2 b1 b2 c1")), { code: "23514" });
-  assert.deepEqual([releases, await ledger(), await column("SELECT id FROM inbox.inbox_messages")], [3, ["b1"], []]);
-});
-
 for (const [max, peak] of [[1, 1], [4, 3]] as const) {
   test(`no task queues for a pool of ${max}`, async (t) => {
     const watched = watchedPool(t, max);
@@ -73,19 +44,56 @@ for (const [max, peak] of [[1, 1], [4, 3]] as const) {
   });
 }
 
-test("in a small pool, another consumer's workers keep their connections, and a handler gets a second one", async (t) => {
-  const [small, stop] = [watchedPool(t, 6).pool, new AbortController()];
-  const mail = new Consumer(small, "mail", async (db, message) => {
-    await small.query("INSERT INTO ledger (message_id) VALUES ('started')");
-    await until("count(*) >= 2 FROM ledger");
-    await book(db, message);
+test("the pool's timeout touches no message while another task has a connection", async (t) => {
+  const own = watchedPool(t, 3).pool;
+  const borrowed = await Promise.all([own.connect(), own.connect(), own.connect()]);
+  borrowed.pop()?.release();
+  own.options.connectionTimeoutMillis = 1; // only now, because it also limits a login
+  const connect = t.mock.method(own, "connect");
+  const consumer = new Consumer(own, "billing", async () => {
+    await assert.rejects(async () => connect.mock.calls[1].result, /timeout/);
+    for (const it of borrowed.splice(0)) it.release(); // a postponement would now succeed
+  }, { concurrency: 2 });
+  assert.deepEqual(await consumer.processBatch(messages("a1 b1")), ["processed", "processed"]);
+});
+
+test("a call in a handler that holds the only permit does not wait for one", async (t) => {
+  const small = watchedPool(t, 2).pool;
+  const inner = new Consumer(small, "billing", book, { concurrency: 2 });
+  const options = { concurrency: 2, timeoutMs: 60_000 };
+  const orders = new Consumer(small, "orders", (_, { id }) => inner.processBatch(messages(`x${id} y${id}`)), options);
+  assert.deepEqual(await orders.processBatch([{ id: 1 }]), ["processed"]);
+  await orders.put({ id: 2 });
+  await workUntil(orders, 1, "count(*) = 4 FROM ledger");
+});
+
+test("a stop ends the workers' wait for a permit", async (t) => {
+  const small = watchedPool(t, 2).pool;
+  const holder = new Consumer(small, "billing", async () => {
+    const stop = new AbortController();
+    const working = new Consumer(small, "mail", book).work(1, stop.signal);
+    stop.abort();
+    await working;
+  }, { concurrency: 2, timeoutMs: 60_000 });
+  assert.deepEqual(await holder.processBatch(messages("a1")), ["processed"]);
+});
+
+test("a finished call does not wait for the permits of its idle tasks", async (t) => {
+  const consumer: Consumer = new Consumer(watchedPool(t, 4).pool, "billing", async (_, { id }) => {
+    if (id?.endsWith("slow")) await calls[1];
+  }, { concurrency: 3, timeoutMs: 60_000 });
+  // Slow handlers get two permits at once, and the third after c1. By then, the task of a1 has queued again, behind them.
+  const calls = ["x-slow y-slow", "a1 b1 c1", "z-slow"].map((it) => consumer.processBatch(messages(it)));
+  assert.deepEqual((await Promise.all(calls)).flat(), Array(6).fill("processed"));
+});
+
+test("without the option, workers can use every connection of their pool", async (t) => {
+  const consumer = new Consumer(watchedPool(t, 2).pool, "billing", async (_, { id }) => {
+    await pool.query(INSERT, [id]);
+    await until("count(*) = 2 FROM ledger");
   });
-  const working = mail.work(2, stop.signal);
-  const reader = new Consumer(small, "billing", () => until("count(*) = 4 FROM ledger"), { concurrency: 16 });
-  const outcomes = reader.processBatch(messages("a1 b1 c1 d1 e1 f1")).finally(() => stop.abort());
-  for (const id of ["x", "y"]) await mail.put({ id });
-  await working;
-  assert.deepEqual(await outcomes, Array(6).fill("processed"));
+  for (const message of messages("a1 b1")) await consumer.put(message);
+  await workUntil(consumer, 2, "count(*) = 2 FROM ledger");
 });
 
 test("handlers keep the asynchronous context of their call", async () => {

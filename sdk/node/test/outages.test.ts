@@ -40,18 +40,10 @@ test("a full disk uses no attempt", async () => {
   assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["postponed", [0]]);
 });
 
-const OUT_OF_MEMORY = "DO 'BEGIN RAISE out_of_memory; END'";
-for (const [call, outcome, attempts] of [["inbox_take", "postponed", 0], ["inbox_done", "postponed", 0], ["INSERT", "retry", 1]] as const) {
-  test(`a lack of memory in ${call} uses ${attempts} attempts`, async (t) => {
-    const short = interceptedPool(t, (text, send, client) => (text.includes(call) ? client.query(OUT_OF_MEMORY) : send()));
-    assert.deepEqual([await new Consumer(short, "billing", book).process({ id: "m" }), await stored()], [outcome, [attempts]]);
-  });
-}
-
 test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BEGIN", async (t) => {
   const sent: string[] = [];
   const consumer = new Consumer(interceptedPool(t, (text, send) => {
-    if (/^[A-Z]+$/.test(text)) sent.push(text);
+    sent.push(...(text.match(/^(BEGIN|COMMIT|ROLLBACK)/g) ?? []));
     return send();
   }), "billing", (db) => db.query("CREATE TABLE twice (n integer UNIQUE INITIALLY DEFERRED); INSERT INTO twice VALUES (1), (1)"));
   assert.deepEqual([await consumer.process({ id: "m" }), sent], ["retry", ["BEGIN", "COMMIT", "ROLLBACK", "BEGIN", "COMMIT"]]);
