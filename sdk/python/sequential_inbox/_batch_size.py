@@ -7,7 +7,7 @@ LONGEST_SECONDS = 0.2
 
 
 class BatchSize:
-    """Threads share it without a lock: a lost update does no harm.
+    """Threads share the size without a lock: a lost update does no harm.
 
     One stall fails all running batches, but must shrink the size only once. Each decrease therefore begins a new
     `generation`, and a batch that began in an earlier one can only raise the size.

@@ -1,4 +1,4 @@
-"""Lets messages share a transaction (W34 to W37). It is only a shortcut: whatever goes wrong runs again by itself."""
+"""Lets messages share a transaction (W34 to W37). A batch is only a shortcut: what goes wrong runs again by itself."""
 
 import logging
 import time
@@ -33,16 +33,17 @@ class Batches:
 
     def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Delivery], process: Single) -> None:
         self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
+        self.outcomes: list[Outcome] = []  # of run(), also if it is stopped or raises
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
 
     async def run(self, is_stopped: Callable[[], bool] = lambda: False) -> list[Outcome]:
-        """If it is stopped, it returns the outcomes so far."""
-        outcomes = []
-        while self.todo and not is_stopped():
-            outcomes += [outcome for _, outcome in await self.step()]
-        if self.exit:  # a signal handler may have raised it
-            raise self.exit
-        return outcomes
+        try:
+            while self.todo and not is_stopped():
+                self.outcomes += [outcome for _, outcome in await self.step()]
+        finally:
+            if self.exit:  # a signal handler may have raised it
+                raise self.exit
+        return self.outcomes
 
     async def step(self) -> list[tuple[Delivery, Outcome]]:
         """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
@@ -73,10 +74,10 @@ class Batches:
 
     async def run_together(self, group: list[Delivery]) -> list[Outcome]:
         consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
-        to_blame, reached = group, len(group)
+        deadline, to_blame, reached = consumer._deadline(), group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
         try:
-            async with consumer._transaction(consumer._deadline(), consumer.isolation) as transaction:
+            async with consumer._transaction(deadline, consumer.isolation) as transaction:
                 taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group))
                 for index, delivery in compress(enumerate(group), taken):
                     to_blame, reached, spans[index] = [delivery], index + 1, consumer._span(delivery.message)
@@ -93,6 +94,8 @@ class Batches:
                 raise
             for span in spans.values():
                 span.end("repeated")
+            if not deadline.has_connected and group[0].is_handed_over(error):
+                raise
             if isinstance(error, SystemExit):
                 self.exit = error
             for it in to_blame:
@@ -111,7 +114,7 @@ class Batches:
         await self.consumer._handle_in_time(transaction, [delivery.message], in_batch=True)
         if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
             raise Unfit("a handler that has ended the transaction, or swallowed an SQL error")
-        if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # it may have swallowed the error of the lock_timeout (W41)
+        if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # the handler may have swallowed a lock_timeout (W41)
             raise Unfit("a handler that has taken 18 ms or more")
 
     def log(self, reason: str) -> None:

@@ -6,44 +6,68 @@ from contextlib import suppress
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
+from ._errors import got_no_connection
 from ._lists import lists_or_batches
 from ._message import Outcome
-from ._pool_budget import reserve
+from ._permits import Permit, Semaphore
 from ._processor import Delivery, Processor
-from ._styles import Job, join
+from ._styles import Event, Job, join
 
 BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
 
 class ConcurrentCall:
-    """Its threads need no lock, because each change of their shared state is one atomic operation."""
+    """The threads of a call need no lock, because each change of their shared state is one atomic operation."""
 
     def __init__(self, consumer: Processor[Any], size: BatchSize, deliveries: list[Delivery]) -> None:
         self.consumer, self.size, self.deliveries = consumer, size, deliveries
         self.todo = deque(groups(deliveries))
         self.outcomes: dict[int, Outcome] = {}  # by the index in `deliveries`
         self.errors: list[BaseException] = []  # after the first, no task starts another message or batch
+        self.refusals: list[Exception] = []  # of the tasks that have got no connection
+        self.wakes: list[Event] = []  # end the tasks' waits for a permit
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
-        useful = len(self.deliveries) // (BULK_MESSAGES_PER_TASK if consumer._is_bulk() else 1)
-        with reserve(consumer._pool_key(), min(consumer.concurrency, len(self.todo), useful), consumer._pool_size()) as tasks:
-            if tasks == 1:
-                return await lists_or_batches(consumer, self.size, self.deliveries, consumer._deliver).run()
-            await self.run_tasks(tasks)
-        if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
-            raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
+        in_turn = lists_or_batches(consumer, self.size, self.deliveries, consumer._deliver)
+        if not self.todo or consumer._pool_size() == 1 or (semaphore := consumer._semaphore()).is_held_by_caller():
+            return await in_turn.run()
+        if (tasks := self.count_tasks(semaphore)) > 1:
+            return await self.run_side_by_side(semaphore, tasks)
+        with Permit(semaphore) as permit:
+            await permit.wait(consumer._style, consumer._style.event())
+            return await in_turn.run()
+
+    def count_tasks(self, semaphore: Semaphore) -> int:
+        if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
+            return 1
+        useful = len(self.deliveries) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
+        return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
+
+    async def run_side_by_side(self, semaphore: Semaphore, tasks: int) -> list[Outcome]:
+        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
+        for it in self.deliveries:
+            it.has_other_tasks = True
+        while self.todo:
+            finished = len(self.outcomes)
+            await self.run_tasks(semaphore, max(tasks - len(self.refusals), 1))
+            if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
+                raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
+            if len(self.outcomes) == finished:
+                raise self.refusals[-1]
         return [self.outcomes[index] for index in range(len(self.deliveries))]
 
-    async def run_tasks(self, count: int) -> None:
+    async def run_tasks(self, semaphore: Semaphore, count: int) -> None:
         style, even_share = self.consumer._style, math.ceil(len(self.deliveries) / count)
+        self.wakes = [style.event() for _ in range(count)]
         jobs: list[Job] = []
         try:
-            for slot in range(count):
-                jobs.append(style.start_beside(self.run_shares(even_share), slot))
+            for slot, wake in enumerate(self.wakes):
+                jobs.append(style.start_beside(self.run_task(semaphore, wake, even_share), slot))
             await self.wait_for(jobs)
         except BaseException as error:  # such as Ctrl-C, or the cancellation of our own task
             self.errors.append(error)
+            self.wake_tasks()
             for job in jobs:
                 job.cancel()
             await self.wait_for(jobs)
@@ -53,16 +77,41 @@ class ConcurrentCall:
         for job in jobs:
             await join(self.consumer._style, job, math.inf)
 
-    async def run_shares(self, even_share: int) -> None:
+    def has_work(self) -> bool:
+        return bool(self.todo) and not self.errors
+
+    def wake_tasks(self) -> None:
+        for it in self.wakes:
+            if not it.is_set():
+                it.set()
+
+    async def run_task(self, semaphore: Semaphore, wake: Event, even_share: int) -> None:
         try:
-            while not self.errors and (share := self.take_share(min(self.size.messages(), even_share))):
-                deliveries = [self.deliveries[it] for it in share]
-                batches = lists_or_batches(self.consumer, self.size, deliveries, self.consumer._deliver)
-                self.outcomes.update(zip(share, await batches.run(lambda: bool(self.errors)), strict=False))
-        except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
+            has_connection = True
+            while has_connection and self.has_work():
+                with Permit(semaphore) as permit:
+                    if await permit.wait(self.consumer._style, wake, self.has_work):
+                        has_connection = await self.run_share(self.take_share(min(self.size.messages(), even_share)))
+        except BaseException as error:  # the wait was cancelled
             self.errors.append(error)
         finally:
+            self.wake_tasks()
             self.consumer._style.close_connections()
+
+    async def run_share(self, share: list[int]) -> bool:
+        """Returns false if it has got no connection, and has handed the rest of the share to the other tasks."""
+        batches = lists_or_batches(self.consumer, self.size, (self.deliveries[it] for it in share), self.consumer._deliver)
+        try:
+            await batches.run(lambda: bool(self.errors))
+        except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
+            if isinstance(error, Exception) and got_no_connection(error):
+                self.refusals.append(error)
+                self.todo.appendleft(share[len(batches.outcomes) :])
+                return False
+            self.errors.append(error)  # before the permit lets another task start
+        finally:
+            self.outcomes.update(zip(share, batches.outcomes, strict=False))
+        return True
 
     def take_share(self, messages: int) -> list[int]:
         """Takes whole groups until it has that many messages, or one group if they are too few for a batch."""

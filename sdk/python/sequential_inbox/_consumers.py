@@ -10,7 +10,6 @@ from ._concurrency import ConcurrentCall
 from ._lists import lists_or_batches
 from ._message import Message, Outcome
 from ._policy import MAX_MESSAGES, Handler, check_count, unwrap_bulk
-from ._pool_budget import reserve
 from ._processor import Processor
 from ._signals import stop_for_work
 from ._styles import Event, Tasks, Threads, finish
@@ -53,7 +52,7 @@ class AnyStyle(Processor[Handler]):
         if self._worker() or all(it == "processed" for it in outcomes):
             return
         for work in self._works.copy():
-            if work.pause > LONG_PAUSE_SECONDS:  # W19
+            if work.pause > LONG_PAUSE_SECONDS:  # or the stored message would wait for the end of that pause (W19)
                 work.wake.set()
         if stored := outcomes.count("not_taken"):
             # One wait is limited, and concurrent tasks or lists can store more than the workers drain in that time (W42).
@@ -68,7 +67,7 @@ class AnyStyle(Processor[Handler]):
 
     async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
-        with stop_for_work() if given is None else nullcontext(given) as stop, reserve(self._pool_key(), concurrency):
+        with stop_for_work() if given is None else nullcontext(given) as stop:
             self._works.add(work := Workers(self, process, concurrency, stop, self._workers_size, self._backpressure))
             try:
                 await work.run()

@@ -34,7 +34,7 @@ class Deadline:
         self.trial_of: Commits | None = None
 
     def watch(self, cut: Callable[[bool], None]) -> Self:
-        """Its block encloses BEGIN and COMMIT. `cut` is that of the Driver."""
+        """The block of the result encloses BEGIN and COMMIT. `cut` is Driver.cut() of the connection."""
         self.cut, self.has_connected = cut, True
         return self
 

@@ -12,7 +12,8 @@ DISK_FULL = "53100"
 INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
 TRANSIENT = "40", "55P03", "57"  # conflicts, timeouts and cancels
-REFUSED_LOGIN = "The server has refused the connection."  # a note, because its SQLSTATE can be that of a statement
+# A note on the error, because the SQLSTATE of a refused login can be that of a statement.
+NO_CONNECTION = "The pool or the server has given no connection."
 LOST_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
 LOST_CLASSES.add(("sqlalchemy.exc", "TimeoutError"))  # from its pool
 
@@ -61,20 +62,24 @@ def is_invalid(error: BaseException) -> bool:
 
 
 def is_transient(error: BaseException) -> bool:
-    """For the error of a take. Any other may come back for ever, and a postponement would hide it (W10)."""
+    """Returns whether a take was only interrupted. Another error may recur for ever, which postponing would hide (W10)."""
     state = sqlstate(error)
     return state is None or state.startswith(TRANSIENT) or is_outage(error)
 
 
 def is_lost(error: BaseException) -> bool:
     """Returns whether the connection is gone, or none could be had."""
-    if any(REFUSED_LOGIN in getattr(it, "__notes__", ()) for it in causes(error)):
+    if got_no_connection(error):
         return True
     if state := sqlstate(error):
         return state.startswith(LOST)
     if getattr(error, "connection_invalidated", False):  # by SQLAlchemy
         return True
     return any(isinstance(it, OSError) or is_drivers_loss(type(it)) for it in causes(error))
+
+
+def got_no_connection(error: BaseException) -> bool:
+    return any(NO_CONNECTION in getattr(it, "__notes__", ()) for it in causes(error))
 
 
 def is_drivers_loss(kind: type) -> bool:

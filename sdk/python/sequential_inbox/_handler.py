@@ -96,7 +96,7 @@ class HandlerRunner(Inbox[Handler]):
 
     async def _handle_in_time(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
         """Calls the handler once. Only a bulk handler can get more than one message."""
-        worker = self._worker() or WorkerState(self)  # nobody cancels the second
+        worker = self._worker() or WorkerState(self)  # a stand-in for the broker's loop, which nobody cancels
         if worker.is_cancelled:
             raise Cancelled
         transaction.deadline.lift()

@@ -11,7 +11,7 @@ from typing import Any
 from ._errors import READ_ONLY, decision, describe, is_lost, lacks_character, sqlstate
 from ._message import Message, Outcome, Permanent
 from ._patience import Patience
-from ._policy import Handler
+from ._policy import Handler, Isolation
 from ._transaction import Arguments, Transaction, Transactions
 from ._values import as_text
 
@@ -23,7 +23,11 @@ REPEAT_SECONDS = 30
 # encoding than UTF-8 it comes only as bytes, because one character that the driver cannot read would fail the whole poll.
 TEXT = "CASE WHEN pg_client_encoding() = 'UTF8' THEN payload_text END"
 POLLED = f"""id, context, nullif(payload, convert_to({TEXT}, 'UTF8')), {TEXT}, type, "position", message_key,
-    CAST(headers AS text), attempts, alone, message_id"""
+    convert_to(CAST(headers AS text), 'UTF8'), attempts, alone, message_id"""
+# Headers travel as bytes in both directions: the client encoding can lack a character, and SQL_ASCII refuses JSON's escapes.
+HEADERS = "CAST(convert_from(%(headers)s, 'UTF8') AS jsonb)"
+HEADERS_ARRAY = "ARRAY(SELECT CAST(convert_from(it, 'UTF8') AS jsonb) FROM unnest(CAST(%(headers)s AS bytea[])) AS it)"
+RECORDING: Isolation = "read committed"  # at a stricter default, recording a conflict could fail with another conflict
 LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # no standby needs a lease
 GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
 # Batches that update the same rows would stall for a second at each deadlock. The second limit frees a handler that waits,
@@ -107,15 +111,17 @@ class Inbox(Transactions[Handler]):
         return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}), "postponed")
 
     async def _commit(self, function: str, arguments: Arguments) -> Any:
-        async with self._transaction(self._deadline()) as transaction:
+        async with self._transaction(self._deadline(), RECORDING) as transaction:
             return (await self._call(transaction, function, arguments))[0]
 
     async def _insist(self, function: str, arguments: Arguments, settings: str = "") -> Any:
         """Commits an idempotent call, on another connection if that from the pool is dead, silent or demoted (W29)."""
         repeats, refusals, end = 0, 0, time.monotonic() + REPEAT_SECONDS
+        is_give_back = settings == GIVE_BACK
         while True:
+            deadline = self._deadline()
             try:
-                async with self._transaction(deadline := self._deadline(), is_local=LOCAL_COMMIT in settings) as transaction:
+                async with self._transaction(deadline, RECORDING if is_give_back else None, is_give_back) as transaction:
                     return (await self._call(transaction, function, arguments, settings))[0]
             except Exception as error:
                 repeats, refusals = repeats + 1, refusals + (is_refused := sqlstate(error) == READ_ONLY)
@@ -141,8 +147,8 @@ class Inbox(Transactions[Handler]):
 @lru_cache(maxsize=1024)
 def function_call(schema: str, function: str, *names: str) -> str:
     placeholders = {name: f"%({name})s" for name in names}
-    if "ids" in names and "headers" in names:  # psycopg2 sends a list of strings as text[]
-        placeholders["headers"] = "CAST(%(headers)s AS jsonb[])"
+    if "headers" in names:
+        placeholders["headers"] = HEADERS_ARRAY if "ids" in names else HEADERS
     quoted = schema.replace('"', '""').replace("%", "%%")
     return f'"{quoted}".{function}(' + ", ".join(f'"{name}" => {it}' for name, it in placeholders.items()) + ")"
 
@@ -151,7 +157,7 @@ def to_message(
     id: str, context: str, payload: Any, text: str | None, type: str, position: int, key: Any, headers: Any, *state: Any
 ) -> Message:
     """Takes a row of POLLED. psycopg2 returns bytea as a memoryview."""
-    payload, key = (None if it is None else bytes(it) for it in (payload, key))
+    payload, key, headers = (None if it is None else bytes(it) for it in (payload, key, headers))
     if payload is None and text is not None:
         payload = text.encode()
     elif payload is not None and text is None:

@@ -44,6 +44,8 @@ class Lists(Batches):
                 span.end(*endings)
                 raise
             span.end("repeated")
+            if stage is Stage.TAKE and group[0].is_handed_over(error):
+                raise
             if isinstance(error, SystemExit):
                 self.exit = error
             if is_blameless(error, stage, deadline):

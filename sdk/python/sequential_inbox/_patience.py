@@ -23,7 +23,7 @@ class Patience:
 
 
 class Commits(Patience):
-    """Those of one pool. Each that is abandoned leaves a session waiting, so after a miss, only one at a time is tried."""
+    """The COMMITs of one pool. An abandoned one leaves a session waiting, so after a miss, only one at a time is tried."""
 
     def __init__(self) -> None:
         self.trial = threading.Lock()  # nobody blocks on it, so it suits tasks and greenlets too

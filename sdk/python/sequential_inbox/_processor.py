@@ -7,7 +7,18 @@ from enum import Enum, auto
 from weakref import WeakValueDictionary
 
 from ._deadline import Deadline
-from ._errors import DISK_FULL, CommitWaits, decision, is_invalid, is_lost, is_refusal, is_transient, kind_and_stack, sqlstate
+from ._errors import (
+    DISK_FULL,
+    CommitWaits,
+    decision,
+    got_no_connection,
+    is_invalid,
+    is_lost,
+    is_refusal,
+    is_transient,
+    kind_and_stack,
+    sqlstate,
+)
 from ._handler import Cancelled, HandlerRunner
 from ._message import Message, Outcome, Postpone
 from ._policy import Handler
@@ -31,6 +42,11 @@ class Delivery:
     runs_by_itself: bool  # and not in a batch or a list
     ends_part: bool = False  # of a failed list, so that no list reaches beyond this message
     has_met_outage: bool = False  # in a list
+    has_other_tasks: bool = False  # of the same process_batch()
+
+    def is_handed_over(self, error: BaseException) -> bool:
+        """Returns whether this error of the inbox's own call leaves the message, untouched, to a task with a connection."""
+        return self.has_other_tasks and got_no_connection(error)
 
 
 class Stage(Enum):
@@ -63,8 +79,11 @@ class Processor(HandlerRunner[Handler]):
             with span:
                 outcome = await self._take_and_handle(delivery, span)
         except BaseException as error:
-            span.fail(error)
-            span.end("error")
+            if delivery.is_handed_over(error):
+                span.end("repeated")
+            else:
+                span.fail(error)
+                span.end("error")
             raise
         span.end(outcome)
         return outcome
@@ -82,7 +101,7 @@ class Processor(HandlerRunner[Handler]):
                     stage = Stage.COMMIT
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
-            if self._is_interruption(error):
+            if self._is_interruption(error) or (stage is Stage.TAKE and delivery.is_handed_over(error)):
                 raise
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)

@@ -71,7 +71,7 @@ class Loan:
         self.session, self.root, self.connection = session, root, connection
         self.message: Message | None = None
         self.is_revoked = False
-        self.statements: set[object] = set()  # those of the handler that are running
+        self.statements: set[object] = set()  # the handler's running statements
         root.session.connection(bind_arguments={"bind": connection})  # it now uses this one for its engine
 
     def hand_over(self, message: Message | None, driver: Driver) -> None:
@@ -111,7 +111,7 @@ async def open_session(new_session: NewSession, connection: Connection) -> Async
 
 @asynccontextmanager
 async def begin(
-    new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None
+    new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None, is_required: bool
 ) -> AsyncIterator["SqlalchemyTransaction"]:
     if not event.contains(connection.dialect, "handle_error", on_error):
         event.listen(connection.dialect, "handle_error", on_error)
@@ -121,7 +121,7 @@ async def begin(
         stack.push_async_exit(transaction.end)
         stack.enter_context(deadline.watch(transaction.driver.cut))
         await stack.enter_async_context(rollback_after_failed_commit(transaction.driver, deadline))
-        await transaction.begin_now(isolation)  # before the session's after_begin hooks, which may run statements
+        await transaction.begin_now(isolation, is_required)  # before the session's after_begin hooks, which may run SQL
         transaction.loan = await stack.enter_async_context(open_session(new_session, connection))
         yield transaction
         vars(connection)["_commit_impl"] = transaction.commit
@@ -144,16 +144,17 @@ class SqlalchemyTransaction(Transaction):
     async def run(self, function: Callable[[], T]) -> T:
         return await greenlet_spawn(function) if self.connection.dialect.is_async else function()
 
-    async def begin_now(self, isolation: Isolation | None) -> None:
+    async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
+        """After a query in a hook of the engine, changing the level fails. Only the user's own option is worth that error."""
         if self.pooled.dbapi_connection.autocommit:
             await self.run(self.suspend_autocommit)
         if not self.driver.in_transaction():
             await self.driver.begin(isolation)
-        elif isolation:  # a hook of the engine has run a statement
+        elif isolation and is_required:  # a hook of the engine has run a statement
             await self.run(lambda: self.pooled.cursor().execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
 
     def suspend_autocommit(self) -> None:
-        """It ends when the pool has the connection back. execution_options() would forget an autocommit of connect_args."""
+        """Lasts until the pool has the connection back. execution_options() would forget an autocommit of connect_args."""
         db = self.pooled.dbapi_connection
         name, off = ("isolation_level", None) if self.is_asyncpg else ("autocommit", False)
         own = getattr(db, name)

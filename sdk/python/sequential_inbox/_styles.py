@@ -82,7 +82,7 @@ class Threads:
         def serve() -> None:
             for job, context, coroutine in iter(jobs.get, None):
                 try:
-                    job.set_result(context.run(finish, coroutine))
+                    job.set_result(context.run(self.run_job, coroutine))
                 except BaseException as error:
                     job.set_exception(error)
             self.close_connections()
@@ -107,6 +107,10 @@ class Threads:
         job: Job = start(coroutine)
         own.slots[slot] = block, start, job
         return job
+
+    def run_job(self, coroutine: Coroutine[Any, Any, object]) -> object:
+        """Runs in one of our threads, with a copy of the context variables of whoever has started the job."""
+        return finish(coroutine)
 
     def close_connections(self) -> None:
         pass

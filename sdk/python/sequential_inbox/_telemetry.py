@@ -49,7 +49,7 @@ class Span:
                 self.context = trace.set_span_in_context(self.span, parent)
 
     def __enter__(self) -> None:
-        """Makes it the current span."""
+        """Makes this span the current one."""
         self.token = None
         if self.context is not None:
             with suppress(Exception):
@@ -88,12 +88,13 @@ def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
     """
     with suppress(Exception):
         if current_tracer() and arguments["id"] and "headers" in arguments:
-            headers = json.loads(text) if len(text := str(arguments["headers"] or "{}")) <= MAX_HEADERS else None
+            data = arguments["headers"] or b"{}"
+            headers = json.loads(data) if isinstance(data, bytes) and len(data) <= MAX_HEADERS else None
             if isinstance(headers, dict) and not trace_of(extract(headers)):
                 added: dict[str, str] = {}
                 propagate.inject(added, trace.set_span_in_context(trace.get_current_span(), context.Context()))  # no baggage
                 if added and {it.lower() for it in headers}.isdisjoint(it.lower() for it in added):
-                    return {**arguments, "headers": json.dumps(headers | added, ensure_ascii=False)}
+                    return {**arguments, "headers": json.dumps(headers | added, ensure_ascii=False).encode()}
     return arguments
 
 

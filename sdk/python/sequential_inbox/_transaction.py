@@ -7,9 +7,10 @@ from typing import Any, ClassVar
 
 from ._deadline import Deadline
 from ._drivers.base import Driver
-from ._errors import READ_ONLY, REFUSED_LOGIN, add_reason, is_lost, sqlstate
+from ._errors import NO_CONNECTION, READ_ONLY, add_reason, is_lost, sqlstate
 from ._message import Message
 from ._patience import Patience, commits_of
+from ._permits import Semaphore, semaphore_of
 from ._policy import Handler, Isolation, Policy
 from ._styles import Style, Tasks
 
@@ -78,6 +79,13 @@ class Transactions(Policy[Handler], ABC):
         It has the deadline watch the connection, and commits within rollback_after_failed_commit().
         """
 
+    def _semaphore(self) -> Semaphore:
+        """Asks for the pool each time, because an application can resize or replace it."""
+        semaphore = semaphore_of(self._pool_key())
+        if self.concurrency > 1:
+            semaphore.fit(self._pool_size())
+        return semaphore
+
     def _deadline(self) -> Deadline:
         return Deadline(self.name, isinstance(self._style, Tasks), self.lease)
 
@@ -103,8 +111,8 @@ class Transactions(Policy[Handler], ABC):
                     raise
                 deadline.expect_commit(transaction.driver, commits, is_trial)
         except Exception as error:
-            if not deadline.has_connected and sqlstate(error):
-                error.add_note(REFUSED_LOGIN)
+            if not deadline.has_connected and (sqlstate(error) or is_lost(error)):
+                error.add_note(NO_CONNECTION)
             if failure is None:
                 raise
         if failure is not None:

@@ -103,12 +103,12 @@ def _bytes(name: str, value: object) -> bytes | None:
     return bytes(value)
 
 
-def _json(headers: object) -> str | None:
+def _json(headers: object) -> bytes | None:
     if headers is None:
         return None
     if not isinstance(headers, dict | list):
         raise wrong_type("headers", "a dict", headers)
-    return json.dumps(_readable_json(headers), allow_nan=False, ensure_ascii=False)  # SQL_ASCII refuses \u00e9
+    return json.dumps(_readable_json(headers), allow_nan=False, ensure_ascii=False).encode()  # SQL_ASCII refuses \u00e9
 
 
 def _readable_json(value: object) -> object:

@@ -18,6 +18,7 @@ from ._leases import Leases, runs
 from ._lists import lists_or_batches
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
+from ._permits import Permit
 from ._policy import MAX_MESSAGES, unwrap_bulk
 from ._processor import Delivery, Processor
 from ._styles import Event, Job, Start, join
@@ -46,7 +47,9 @@ class Workers:
         self.consumer, self.process, self.concurrency, self.stop = consumer, process, concurrency, stop
         self.size, self.backpressure, self.style = size, backpressure, consumer._style
         self.leases = Leases(consumer)
-        self.workers: set[WorkerState] = set()  # the busy ones
+        self.workers: set[WorkerState] = set()  # only the busy workers
+        self.permits: list[Permit] = []  # one for each idle worker that the next poll is for
+        self.permit_wake = self.style.event()  # ends the wait for a permit
         self.wake = self.style.event()  # there may be something to poll
         self.stopping = self.style.event()
         self.pause = 0.0  # the wait after the last poll
@@ -78,6 +81,7 @@ class Workers:
 
     async def shut_down(self, poller: Job, ended: Event) -> None:
         self.stopping.set()
+        self.permit_wake.set()
         self.wake.set()
         timeout = self.consumer.shutdown_timeout
         await self.wait_until(poller.done, ended, math.inf if timeout is None else timeout.total_seconds())
@@ -86,9 +90,11 @@ class Workers:
             return
         for worker in self.workers.copy():
             worker.cancel()
-        # They give their messages back. The poller may be waiting for a connection, and has none.
+        # Cancelled workers give their messages back. The poller may be waiting for a connection, and has none.
         await self.wait_until(lambda: poller.done() or not (self.workers or self.leases.owed), ended, PROMPT_SECONDS)
         poller.cancel()
+        for permit in self.permits.copy():  # a thread cannot be cancelled, and may hang in its poll
+            permit.release()
 
     async def wait_until(self, condition: Callable[[], bool], ended: Event, seconds: float) -> None:
         """Looks again and again, because `stop` is the caller's event, and may be of the other style."""
@@ -105,19 +111,43 @@ class Workers:
                 elif not await self.leases.settle():
                     gate.leave(self)  # no suspect may wait for its poll
                     await self.style.wait(self.stopping, OUTAGE_SECONDS)
+                elif not await self.get_permits():
+                    self.release_permits()
                 elif gate.enter(self):
                     await self.dispatch(start)
+                    self.release_permits()
                 else:
+                    self.release_permits()
                     await self.style.wait(self.stopping, GATE_SECONDS)
         except Exception:
             self.has_failed = True
             raise
         finally:
+            self.release_permits()
             names.release(self.is_stopping)
             gate.leave(self)
             while self.workers:
                 await self.sleep(math.inf)
         await self.leases.settle()
+
+    async def get_permits(self) -> bool:
+        """Waits for one permit, and adds those that are free. That comes before the poll, so no lease runs meanwhile.
+
+        Returns false at a stop, or if there are messages to give back first.
+        """
+        semaphore = self.consumer._semaphore()
+        self.permits.append(first := Permit(semaphore))
+        if not first.is_granted():
+            gate.leave(self)  # a suspect that holds the permit must not wait for this poll
+        if not await first.wait(self.style, self.permit_wake, lambda: not (self.is_stopping() or self.leases.owed)):
+            return False
+        self.permits += [Permit(semaphore) for _ in range(self.concurrency - len(self.workers) - 1)]
+        self.release_permits(keep=max(len(set(semaphore.granted()).intersection(self.permits)), 1))
+        return True
+
+    def release_permits(self, keep: int = 0) -> None:
+        while len(self.permits) > keep:
+            self.permits.pop().release()
 
     async def sleep(self, seconds: float) -> None:
         """Whoever sets `wake` has changed something before, so look after this returns."""
@@ -127,14 +157,15 @@ class Workers:
             self.pause = min(self.pause, FIRST_PAUSE_SECONDS / 2)
 
     async def dispatch(self, start: Start) -> None:
-        idle = self.concurrency - len(self.workers)
+        idle = len(self.permits)
         try:
             due = await self.poll(idle)
             if due and due[0].message.alone and not gate.close():
                 return await self.leases.give_back(due)
         finally:
             gate.leave(self)
-        self.had_result = bool(due)
+        self.had_result, contexts = bool(due), runs(due or [])
+        self.release_permits(keep=len(contexts))
         if not due:
             self.lengthen_pause()
             self.backpressure.wake_readers()
@@ -142,9 +173,9 @@ class Workers:
         self.pause = 0
         if due[0].message.alone:
             return await self.run_suspect(start, due)
-        for share in spread(contexts := runs(due), idle):
+        for share in spread(contexts, idle):
             self.start_worker(start, share)
-        if len(contexts) == 1:  # no other was due, so the next poll would be empty
+        if len(contexts) == 1 < idle:  # no other context was due, so the next poll would be empty
             self.lengthen_pause()
             await self.sleep(self.pause)
 
@@ -192,22 +223,25 @@ class Workers:
         def end(_: object) -> None:
             self.workers.remove(worker)
             self.wake.set()
+            self.permit_wake.set()
 
         self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
         batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
-        job = start(self.work_on(worker, batches))
+        job = start(self.work_on(worker, batches, self.permits[-1]))
+        self.permits.pop()
         job.add_done_callback(end)
         return job
 
-    async def work_on(self, worker: WorkerState, share: Batches) -> None:
-        """After a second, it only sees a failed batch through, and gives the rest back to other workers (W38)."""
+    async def work_on(self, worker: WorkerState, share: Batches, permit: Permit) -> None:
+        """After a second, a worker only sees a failed batch or list through, and gives the rest back to the others (W38)."""
         end = time.monotonic() + SHARE_SECONDS
         current_worker.set(worker)  # each job has a context of its own
-        while share.todo and not self.is_stopping():
-            await self.step(worker, share)
-            if time.monotonic() > end and not share.is_searching():
-                break
-        await self.leases.give_back(share.todo)
+        with permit:
+            while share.todo and not self.is_stopping():
+                await self.step(worker, share)
+                if time.monotonic() > end and not share.is_searching():
+                    break
+            await self.leases.give_back(share.todo)
 
     async def step(self, worker: WorkerState, share: Batches) -> None:
         worker.has_lost_connection = False

@@ -3,12 +3,14 @@
 import logging
 import math
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextvars import Context
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple, cast
 
+from django.core.cache import caches
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
@@ -31,6 +33,20 @@ _log = logging.getLogger("sequential_inbox")
 
 
 class _DjangoThreads(Threads):
+    def run_job(self, coroutine: Coroutine[Any, Any, object]) -> object:
+        """Gives the job the cache clients of its thread.
+
+        Django keeps them in a context variable. With the job's copy of it, all threads would share the caller's socket,
+        or each job would connect anew. Assigning to `caches` is no cure, because asgiref 3.8 changes the shared value.
+        """
+        own = vars(self._callers).setdefault("caches", Context())
+        for alias in caches:
+            with suppress(Exception):  # a misconfigured cache fails only the handlers that use it
+                own.run(caches.__getitem__, alias)
+        for variable, value in own.items():
+            variable.set(value)
+        return super().run_job(coroutine)
+
     def close_connections(self) -> None:
         connections.close_all()
 
@@ -88,7 +104,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                 if is_outermost:  # otherwise, this is a savepoint in a TestCase
                     db.on_commit(deadline.lift)  # the handler's callbacks may take long
                     await own.driver.begin(isolation)
-                elif isolation:
+                elif isolation and isolation == self.isolation:
                     _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
                 yield own
                 if is_outermost:  # a ROLLBACK would end the transaction of the TestCase
@@ -133,7 +149,7 @@ class _DjangoTransaction(Transaction):
         return execute(*arguments)
 
     def run_callbacks(self, message: _message.Message | None, callbacks: Sequence[Any]) -> None:
-        """Runs those of one handler. Django would raise their error, and drop those of the other messages of a batch."""
+        """Runs one handler's callbacks. Django would raise their error, and drop the other callbacks of a batch."""
         try:
             for _, callback, is_robust in callbacks:
                 self.db.on_commit(callback, is_robust)  # after the commit, this runs it at once
@@ -142,7 +158,7 @@ class _DjangoTransaction(Transaction):
 
     @contextmanager
     def share_connections(self) -> Iterator[None]:
-        """Lends them to the thread of a timeout, whose own default connection would write outside the transaction.
+        """Lends the caller's connections to the thread of a timeout, whose own would write outside the transaction.
 
         That thread outlives the call, so it must keep no connection to the other databases either.
         """
@@ -182,7 +198,7 @@ def _driver(db: Any) -> Driver:
 
 
 def _persistent_connections() -> list[BaseDatabaseWrapper]:
-    """Returns those of the other aliases that stay open between messages, unless the caller has a transaction on one."""
+    """Returns the other aliases' connections that stay open between messages, except those in the caller's transaction."""
     aliases = [alias for alias, it in connections.settings.items() if alias != DEFAULT_DB_ALIAS and it["CONN_MAX_AGE"] != 0]
     return [db for alias in aliases if (db := connections[alias]).autocommit or not db.connection]
 
@@ -231,7 +247,7 @@ def _outside_atomic() -> AbstractContextManager[object]:
 
 @contextmanager
 def _second_connection() -> Iterator[None]:
-    """It is not from Django's pool: if each of the pool's connections waited for a second one, none would get it."""
+    """Connects outside Django's pool: if each of the pool's connections waited for a second one, none would get it."""
     outer, inner = connections[DEFAULT_DB_ALIAS], connections.create_connection(DEFAULT_DB_ALIAS)
     inner.settings_dict = {**inner.settings_dict, "OPTIONS": dict(inner.settings_dict["OPTIONS"])}
     inner.settings_dict["OPTIONS"].pop("pool", None)

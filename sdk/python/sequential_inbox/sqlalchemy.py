@@ -54,7 +54,7 @@ class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEng
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
         with engine.connect() as connection:
-            async with begin(new_session, connection, deadline, isolation) as transaction:
+            async with begin(new_session, connection, deadline, isolation, isolation == self.isolation) as transaction:
                 yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -80,7 +80,10 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         engine, new_session = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
-        async with engine.connect() as it, begin(new_session, it.sync_connection, deadline, isolation) as transaction:
+        async with (
+            engine.connect() as it,
+            begin(new_session, it.sync_connection, deadline, isolation, isolation == self.isolation) as transaction,
+        ):
             yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -92,7 +95,7 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
 def _engine_and_sessions(
     given: Any, engine_class: type[Any], maker_class: type[Any], session_class: NewSession
 ) -> tuple[Any, NewSession]:
-    """It runs for each transaction too, because configure() can change a sessionmaker."""
+    """Runs for each transaction too, because configure() can change a sessionmaker."""
     if is_maker := isinstance(given, maker_class):
         _check_sessions(given)
     engine = given.kw.get("bind") if is_maker else given

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from pytest import approx, fixture, mark, raises
 from sequential_inbox import Message
-from sequential_inbox._concurrency import ConcurrentCall
+from sequential_inbox._concurrency import ConcurrentCall, groups
 from sequential_inbox.sqlalchemy import Consumer
 from sqlalchemy import NullPool, StaticPool, create_engine
 
@@ -41,67 +41,33 @@ def calls() -> Iterator[list[ConcurrentCall]]:
 
 
 @mark.parametrize("name", NAMES)
-def test_a_slow_or_failed_context_holds_up_no_other(name: str) -> None:
+def test_handlers_see_the_context_variables_of_the_caller(name: str) -> None:
     async def handle(db: Any, message: Message) -> None:
-        assert tenant.get() == name and message.id != "b1"
-        if message.id == "a1":
-            await stack.until(lambda: "d1" in ledger())
-        await stack.book(db, message)
+        assert tenant.get() == name
 
     async def call() -> Any:
         tenant.set(name)
-        consumer = stack.consumer("billing", handle, concurrency=2, timeout=NEVER)
-        return await settled(consumer.process_batch(in_contexts("c1 a1 b1 a2 b2 d1")))
+        return await settled(stack.consumer("plain", handle, concurrency=2, timeout=NEVER).process_batch(messages()))
 
     with started(name, 3) as stack:
-        assert stack.run(call()) == ["processed", "processed", "retry", "processed", "not_taken", "processed"]
-    assert ledger() == ["c1", "d1", "a1", "a2"]
+        assert stack.run(call()) == ["processed"] * 4
 
 
-@mark.parametrize("name", STYLES)
-@mark.parametrize(("first", "second"), [
-    (("a", "7"), ("b", "7")), (("a", 7), ("b", "7")), (("a", "\0"), ("b", r"\x00")), ((7, None), ("7", None)),
-    (("a", "x"), ("a", "y")),
-])
-def test_a_context_or_an_id_is_never_split(name: str, first: Any, second: Any) -> None:
-    """The first message is held before its take, where no lock would keep the second from overtaking it."""
-
-    async def deliver(delivery: Any) -> Any:
-        if delivery.message.payload == b"first":
-            await stack.until(lambda: b"other" in order)
-        order.append(delivery.message.payload)
-        return await type(consumer)._deliver(consumer, delivery)
-
-    order: list[bytes] = []
-    fields = {b"first": first, b"second": second, b"other": ("z", first[1] and "z")}
-    with started(name, 3) as stack:
-        consumer = stack.consumer("billing" if first[1] else "plain", stack.book, concurrency=2)
-        with patch.object(consumer, "_deliver", deliver):
-            stack.run(consumer.process_batch(Message(id, context, payload) for payload, (id, context) in fields.items()))
-    assert order == [b"other", b"first", b"second"]
+def test_each_spelling_of_a_context_or_an_id_is_one_group() -> None:
+    consumer = Consumer(create_engine("postgresql+psycopg://"), "plain", book)
+    values: list[Any] = [7, "7", b"7", "\0", b"\0", r"\x00"]
+    for given in [Message(it) for it in values], [Message(None, it) for it in values]:
+        assert groups([consumer._prepare(it) for it in given]) == [[0, 1, 2], [3, 4, 5]]
 
 
-@mark.parametrize("name", STYLES)
-def test_nothing_starts_after_an_error(name: str, calls: list[ConcurrentCall]) -> None:
-    """The failure of a1 cannot be recorded, so the inbox would let a2 overtake it."""
+def test_a_share_of_several_contexts_keeps_the_order_of_the_caller() -> None:
+    async def handle(db: Any, given: list[Message]) -> None:
+        shares.append([int(it.id or 0) for it in given])
 
-    async def handle(db: Any, message: Message) -> None:
-        begun.add(message.id)
-        if message.id == "a1":
-            await stack.until(lambda: "b1" in begun)
-            raise ValueError
-        await stack.until(lambda: calls[0].errors or len(begun) > 2)
-        await stack.book(db, message)
-
-    begun: set[str | None] = set()
-    given = in_contexts("a1 a2 b1 b2 c1")
-    with started(name, 3) as stack:
-        consumer = stack.consumer("billing", handle, concurrency=2)
-        with patch.object(consumer, "_record_failure", side_effect=ConnectionError), raises(ConnectionError):
-            stack.run(consumer.process_batch(given))
-        assert (begun, ledger(), stored()) == ({"a1", "b1"}, ["b1"], [])
-        repeated = stack.run(stack.consumer("billing", stack.book, concurrency=2).process_batch(given))
-    assert repeated == ["processed", "processed", "not_taken", "processed", "processed"]
+    shares: list[list[int]] = []
+    with started("pool", 3) as stack:
+        stack.bulk_consumer("billing", handle, concurrency=2).process_batch(Message(str(it), str(it % 4)) for it in range(200))
+    assert [len(it) for it in shares] == [100, 100] and shares == [sorted(it) for it in shares]
 
 
 @mark.parametrize("name", STYLES)
@@ -177,34 +143,6 @@ def test_threads_are_reused_and_end_with_their_caller() -> None:
         caller.join()
     assert (len(threads), len(set(threads))) == (4, 2)
     until(lambda: not any(it.is_alive() for it in threads))
-
-
-@mark.parametrize("name", [it for it in NAMES if it != "django"])
-def test_a_small_pool_keeps_a_connection_for_a_handler_that_puts(name: str) -> None:
-    async def handle(db: Any, message: Message) -> None:
-        tasks.add(asyncio.current_task() if stack.runner else threading.current_thread())
-        await stack.until(lambda: len(tasks) >= 2)
-        await settled(stack.consumer("next", handle).put(message))
-
-    tasks: set[object] = set()
-    with started(name, 3) as stack:
-        assert stack.run(stack.consumer("plain", handle, concurrency=16).process_batch(messages())) == ["processed"] * 4
-    assert len(tasks) == 2
-
-
-def test_a_small_pool_keeps_the_connections_of_the_workers() -> None:
-    async def handle(db: Any, message: Message) -> None:
-        threads.add(threading.current_thread())
-
-    threads: set[threading.Thread] = set()
-    with started("pool", 4) as stack:
-        other, stop = stack.consumer("other", stack.book), threading.Event()
-        (work := threading.Thread(target=other.work, args=[2, stop], daemon=True)).start()
-        until(other.is_alive)
-        stack.consumer("plain", handle, concurrency=16).process_batch(messages())
-        stop.set()
-        work.join()
-    assert threads == {threading.current_thread()}
 
 
 @mark.parametrize(("options", "size"), [

@@ -7,8 +7,10 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
+from django.core.cache import caches
 from django.db import Error, IntegrityError, connection, connections, models, transaction
 from django.db.backends.signals import connection_created
+from django.test import override_settings
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, bulk
 from sequential_inbox import django as inbox
@@ -103,6 +105,27 @@ def test_workers_give_their_connections_back_to_the_pool() -> None:
     finally:
         connection.close_pool()  # type: ignore[attr-defined]
         del options["pool"]
+
+
+@mark.parametrize("timeout", [None, NEVER])
+def test_each_thread_keeps_its_own_cache_client(timeout: timedelta | None) -> None:
+    def handle(message: Message) -> None:
+        seen.append((threading.current_thread(), caches["default"]))
+        if len(seen) == 12:
+            stop.set()
+
+    local = {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
+    with override_settings(CACHES={"unused": {"BACKEND": "not.installed"}, "default": local}):
+        seen, stop = [(threading.current_thread(), caches["default"])], threading.Event()
+        consumer = inbox.Consumer("plain", handle, concurrency=2, timeout=timeout)
+        for ids in "ab", "cd", "ef":
+            consumer.process_batch(messages(ids))
+        for it in messages("ghijk"):
+            consumer.put(it)
+        consumer.work(2, stop)
+        assert caches["default"] is seen[0][1]
+    threads, clients = zip(*seen, strict=True)
+    assert len(set(threads)) == len(set(clients)) == len(set(seen))
 
 
 def test_nothing_is_acknowledged_that_an_outer_transaction_can_undo() -> None:

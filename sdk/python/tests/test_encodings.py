@@ -40,8 +40,8 @@ def test_each_text_is_stored_and_retried(encoding: str, name: str) -> None:
         seen.append((message.id, message.payload_text, message.payload, message.headers))
 
     seen: list[object] = []
-    # In SQL_ASCII, psycopg2 sends only ASCII, and SQLAlchemy cannot even connect with psycopg 3.
-    headers = {"from": "Zoe" if (encoding, name) == ("SQL_ASCII", "psycopg2") else "Zoë"}
+    headers = {"from": "Zoë"}
+    # In SQL_ASCII, SQLAlchemy cannot even connect with psycopg 3.
     options: Any = {"client_encoding": "utf8"} if encoding == "SQL_ASCII" and name in ("psycopg", "psycopg_async") else {}
     given = [Message(str(index), payload_text=it, headers=headers) for index, it in enumerate(TEXTS)]
     with started(name, **options) as stack:

@@ -13,6 +13,7 @@ from psycopg import OperationalError, connect
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, install
 
+from conftest import INBOX_SQL
 from stacks import NAMES, started
 from support import execute, last_error, ledger, messages, observer
 
@@ -41,7 +42,7 @@ class Relay:
                 self.trips += is_request and self.has_answer
                 self.has_answer = not is_request
                 if is_request:
-                    self.commands += re.findall(b"(BEGIN|COMMIT|ROLLBACK);?\0", data)
+                    self.commands += re.findall(b"(BEGIN|COMMIT|ROLLBACK)(?: ISOLATION[^;\0]*)?;?\0", data)
                 if self.swallows_begin and b"BEGIN" in data:
                     self.swallows_begin = False
                 else:
@@ -100,5 +101,6 @@ def test_the_begin_before_a_take_has_a_deadline(relay: Relay, name: str, caplog:
 
 def test_install_notices_a_silent_connection(relay: Relay) -> None:
     relay.swallows_begin = True
-    with connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 0), raises(OperationalError):
+    script = patch("sequential_inbox._install.files", lambda _: INBOX_SQL.parent)  # only a built package has the file
+    with script, connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 0), raises(OperationalError):
         install(db)

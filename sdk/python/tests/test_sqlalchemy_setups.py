@@ -155,6 +155,12 @@ def test_the_isolation_level_holds_if_a_hook_of_the_engine_has_begun_the_transac
         assert own.run(own.consumer("plain", handle, isolation="serializable").process(Message("m"))) == "processed"
 
 
+def test_a_failure_is_recorded_if_a_hook_of_the_engine_has_fixed_the_isolation_level() -> None:
+    with started("psycopg2", isolation_level="SERIALIZABLE") as own:
+        event.listen(own.source, "checkout", lambda db, *_: db.cursor().execute("SELECT 1"))
+        assert inbox.Consumer(own.source, "plain", lambda *_: 1 / 0).process(Message("m")) == "retry"
+
+
 def test_a_handler_that_asks_for_another_isolation_level_is_warned(stack: Stack) -> None:
     async def handle(session: Any, message: Message) -> None:
         await settled(session.connection(execution_options={"isolation_level": "SERIALIZABLE"}))

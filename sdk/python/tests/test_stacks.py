@@ -188,6 +188,19 @@ def test_each_run_gets_the_headers_as_delivered(stack: Stack, batch_size: int) -
     assert (outcomes, given[0].headers) == (["processed"] * 3 + ["retry"], {"account": "7"})
 
 
+@mark.parametrize("name", [it for it in NAMES if it not in ("django", "asyncpg")])  # these two always use UTF-8
+def test_a_header_can_have_a_character_that_the_client_encoding_lacks(name: str) -> None:
+    async def handle(db: Any, given: list[Message]) -> None:
+        assert await own.execute(db, "SHOW client_encoding") == "LATIN1"
+
+    headers = {"price": "5 €"}
+    with patch.dict("os.environ", PGCLIENTENCODING="LATIN1"), started(name) as own:
+        consumer = own.bulk_consumer("plain", handle)
+        assert own.run(consumer.process_batch(Message(it, headers=headers) for it in "ab")) == ["processed"] * 2
+        own.run(consumer.put(Message("stored", headers=headers)))
+        assert [it.headers for it in own.run(consumer.poll(1))] == [headers]
+
+
 def test_a_poll_gets_each_payload_once(stack: Stack) -> None:
     async def query(*arguments: Any) -> Any:
         rows.extend(await type(consumer)._query(consumer, *arguments))

@@ -23,6 +23,10 @@ class AsyncioDriver(AsyncDriver):
         cursor = await db.execute(sql, values)
         return cursor.description and (await cursor.fetchall())[0][0]
 
+    async def borrow(self) -> None:
+        async with self.pool.connection() as db:
+            await db.execute("SELECT 1")
+
     async def roll_back_in_silence(self, db: psycopg.AsyncConnection) -> None:
         raise psycopg.Rollback
 

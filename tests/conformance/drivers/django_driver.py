@@ -2,14 +2,15 @@
 
 import os
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import django
 from django.conf import settings
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from sequential_inbox.django import Consumer
 
-from python_driver import BlockingDriver
+from python_driver import COUNTS, BlockingDriver
 
 
 class DjangoDriver(BlockingDriver):
@@ -25,10 +26,17 @@ class DjangoDriver(BlockingDriver):
             cursor.execute(sql, values)
             return cursor.description and cursor.fetchone()[0]
 
+    async def borrow(self) -> None:
+        with closing(connections.create_connection("default")) as db:
+            await self.query(db, "SELECT 1", {})
+
     async def roll_back_in_silence(self, db: Any) -> None:
         transaction.set_rollback(True)
 
 
-settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"]}})
+# Django has no pool by default, but the manual recommends one with `concurrency`.
+options = {"pool": {"min_size": 2, "max_size": 10}} if COUNTS.get("concurrency", 1) > 1 else {}
+database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "OPTIONS": options}
+settings.configure(DATABASES={"default": database})
 django.setup()
 DjangoDriver().run()

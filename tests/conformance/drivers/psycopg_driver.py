@@ -23,6 +23,10 @@ class PsycopgDriver(BlockingDriver):
         cursor = db.execute(sql, values)
         return cursor.description and cursor.fetchall()[0][0]
 
+    async def borrow(self) -> None:
+        with self.pool.connection() as db:
+            db.execute("SELECT 1")
+
     async def roll_back_in_silence(self, db: psycopg.Connection) -> None:
         raise psycopg.Rollback
 

@@ -22,7 +22,7 @@ from queue import SimpleQueue
 from typing import Any, NoReturn
 
 import psycopg
-from sequential_inbox import Message, Permanent, Postpone, install
+from sequential_inbox import Message, Permanent, Postpone, bulk, install
 
 from commands import Command, serve
 
@@ -37,8 +37,9 @@ DELAYS: dict[str, Any] = {
     "postpone_text": "soon",
 }
 SCHEMA = os.environ["INBOX_SCHEMA"]
-COUNTS = {name: int(os.environ.get(f"INBOX_{name.upper()}", "1")) for name in ("batch_size", "concurrency")}
-OPTIONS = {"schema": SCHEMA, **COUNTS} | {
+COUNTS = {name: int(count) for name in ("batch_size", "concurrency") if (count := os.environ.get(f"INBOX_{name.upper()}"))}
+IS_BULK = os.environ.get("INBOX_BULK") == "1"
+OPTIONS = {"schema": SCHEMA, "isolation": os.environ.get("INBOX_ISOLATION"), **COUNTS} | {
     name: timedelta(seconds=float(seconds))
     for name in ("lease", "timeout", "shutdown_timeout", "poll_interval")
     if (seconds := os.environ.get(f"INBOX_{name.upper()}"))
@@ -113,6 +114,10 @@ class Driver(ABC):
     @abstractmethod
     async def roll_back_in_silence(self, db: Any) -> None: ...
 
+    @abstractmethod
+    async def borrow(self) -> None:
+        """Runs a statement on a second connection of the pool."""
+
     async def act(self, db: Any, fault: str) -> None:
         """Acts out the faults that differ between stacks."""
         if fault in ("commit", "rollback"):
@@ -126,7 +131,8 @@ class Driver(ABC):
 
     def consumer(self, name: str) -> Any:
         if name not in self.consumers:
-            self.consumers[name] = self.new_consumer(name, self.handler(name), **OPTIONS)
+            handle = self.handler(name)
+            self.consumers[name] = self.new_consumer(name, bulk(handle) if IS_BULK else handle, **OPTIONS)
         return self.consumers[name]
 
     async def obey(self, command: Command) -> Any:
@@ -188,7 +194,18 @@ class Driver(ABC):
         })
         return fault.decode() if isinstance(fault, bytes) else fault  # psycopg decodes no text in SQL_ASCII
 
-    async def handle(self, name: str, db: Any, it: Message) -> object:
+    async def handle(self, name: str, db: Any, given: Message | list[Message]) -> object:
+        if isinstance(given, Message):
+            return await self.handle_one(name, db, given)
+        sys.stderr.write(f"list: {' '.join(str(it.id) for it in given)}\n")  # print() would mix the lines of threads
+        try:
+            results = [await self.handle_one(name, db, it) for it in given]
+            return next(filter(None, results), None)
+        finally:
+            given.reverse()
+            given.clear()
+
+    async def handle_one(self, name: str, db: Any, it: Message) -> object:
         earlier, self.kept, releases = self.kept, db, self.releases
         match fault := await self.effect(db, name, it):
             case "raise" | "idle":
@@ -219,6 +236,8 @@ class Driver(ABC):
                     raise RuntimeError from error
             case "pass_on":
                 await settled(self.consumer(f"other.{name}").put(it))
+            case "borrow":
+                await self.borrow()
             case "stall":
                 await self.stall(db, name, it, releases)
             case "late":

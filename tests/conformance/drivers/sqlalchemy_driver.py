@@ -18,5 +18,9 @@ class SqlalchemyDriver(SessionDriver, AsyncDriver):
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> AsyncConsumer:
         return AsyncConsumer(self.engine, name, handle, **options)
 
+    async def borrow(self) -> None:
+        async with self.engine.connect() as db:
+            await db.exec_driver_sql("SELECT 1")
+
 
 SqlalchemyDriver().run()

@@ -42,6 +42,10 @@ class SqlalchemySyncDriver(SessionDriver, BlockingDriver):
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.engine, name, handle, **options)
 
+    async def borrow(self) -> None:
+        with self.engine.connect() as db:
+            db.exec_driver_sql("SELECT 1")
+
 
 if __name__ == "__main__":
     SqlalchemySyncDriver().run()

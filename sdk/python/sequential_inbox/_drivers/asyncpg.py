@@ -36,7 +36,7 @@ class Asyncpg:
     is_intact = in_transaction  # it does not tell whether the transaction has failed
 
     def cut(self, cancels: bool) -> None:
-        """Its terminate() sends no cancel, and its close() waits for the server."""
+        """asyncpg's terminate() sends no cancel, and its close() waits for the server."""
 
         async def cancel() -> None:
             with suppress(Exception):

@@ -26,7 +26,7 @@ class Driver(Protocol):
         """Sends a ROLLBACK and no BEGIN, although the driver knows of no transaction."""
 
     def in_transaction(self) -> bool:
-        """That includes a failed transaction, which a rollback to a savepoint can still rescue."""
+        """Is also true for a failed transaction, which a rollback to a savepoint can still rescue."""
 
     def is_intact(self) -> bool:
         """Returns false if the driver knows that the transaction has ended or failed."""

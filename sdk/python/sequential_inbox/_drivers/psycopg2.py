@@ -13,13 +13,13 @@ NO_TRANSACTION = extensions.TRANSACTION_STATUS_IDLE, extensions.TRANSACTION_STAT
 
 
 class Psycopg2:
-    can_cancel = False  # it would stop all threads until the server, which seems silent, has answered
+    can_cancel = False  # a cancel would stop all threads until the server, which seems silent, has answered
 
     def __init__(self, db: extensions.connection) -> None:
         self.db = db
 
     async def begin(self, isolation: Isolation | None) -> None:
-        """Only a statement makes it send BEGIN."""
+        """Only a statement makes psycopg2 send BEGIN."""
         if isolation:
             with suppress(Error), self.db.cursor() as cursor:
                 cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")

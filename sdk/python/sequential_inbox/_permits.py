@@ -1,0 +1,79 @@
+"""A fair semaphore for each pool, which the tasks of process_batch() and the workers of all its consumers share (W42).
+
+Without it, they could hold all connections, and a handler that needs a second one would wait until the pool's timeout.
+The semaphore is a queue whose first `limit` entries are granted. Threads need no lock, because each access to the
+queue is one atomic operation.
+"""
+
+import math
+import os
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Self
+from weakref import WeakKeyDictionary
+
+from ._styles import Event, Style
+
+
+class Semaphore:
+    def __init__(self) -> None:
+        self.queue: dict[Permit, None] = {}  # an ordered set
+        self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
+
+    def fit(self, pool_size: float) -> None:
+        self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
+
+    def granted(self) -> "list[Permit]":
+        return list(self.queue)[: self.limit]
+
+    def is_held_by_caller(self) -> bool:
+        """A handler that waited for a second permit could wait for ever."""
+        return any(it in self.queue for it in held.get())
+
+
+class Permit:
+    """Queues when it is created. Release it, whether it was granted or not."""
+
+    def __init__(self, semaphore: Semaphore) -> None:
+        self.semaphore = semaphore
+        self.wake: Event | None = None  # only during wait()
+        semaphore.queue[self] = None
+
+    def is_granted(self) -> bool:
+        return self in self.semaphore.granted()
+
+    async def wait(self, style: Style, wake: Event, is_needed: Callable[[], bool] = lambda: True) -> bool:
+        """Returns whether the permit is granted and still needed. Set `wake` when it is no longer needed."""
+        self.wake = wake
+        while (is_wanted := is_needed()) and not self.is_granted():
+            await style.wait(wake, math.inf)
+            wake.clear()
+        self.wake = None
+        return is_wanted
+
+    def __enter__(self) -> Self:
+        """Encloses the handlers that run under this permit, and releases it afterwards."""
+        self.outer = held.get()
+        held.set((*self.outer, self))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+        held.set(self.outer)  # unlike reset(), this works when an unfinished task is collected
+
+    def release(self) -> None:
+        """A second call does no harm."""
+        self.semaphore.queue.pop(self, None)
+        for it in self.semaphore.granted() if self.semaphore.limit else ():
+            if wake := it.wake:
+                wake.set()
+
+
+def semaphore_of(pool: object) -> Semaphore:
+    return semaphores.get(pool) or semaphores.setdefault(pool, Semaphore())
+
+
+held: ContextVar[tuple[Permit, ...]] = ContextVar("sequential_inbox permits", default=())
+semaphores: WeakKeyDictionary[object, Semaphore] = WeakKeyDictionary()
+if hasattr(os, "register_at_fork"):  # a child has none of the threads that hold permits
+    os.register_at_fork(after_in_child=semaphores.clear)

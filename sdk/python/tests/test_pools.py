@@ -1,0 +1,141 @@
+"""The semaphore of a pool, and tasks that get no connection. The tests hold permits themselves, as a busy consumer would."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+
+from pytest import mark, raises
+from sequential_inbox import Message
+from sequential_inbox._permits import Permit, Semaphore
+
+from stacks import settled, started
+from support import NEVER, PATIENCE, ledger, messages, stored, until, value
+
+LIMIT = timedelta(seconds=PATIENCE)
+
+
+def test_permits_are_granted_in_order() -> None:
+    (semaphore := Semaphore()).fit(3)
+    first, second, abandoned, fourth = (Permit(semaphore) for _ in range(4))
+    abandoned.release()
+    assert semaphore.granted() == [first, second]
+    first.release()
+    assert not Permit(semaphore).is_granted() and semaphore.granted() == [second, fourth]
+
+
+def test_idle_workers_leave_the_tasks_all_connections_but_one() -> None:
+    async def handle(db: Any, message: Message) -> None:
+        threads.add(threading.current_thread())
+        three.wait()
+
+    threads: set[threading.Thread] = set()
+    three, stop = threading.Barrier(3, timeout=PATIENCE), threading.Event()
+    with started("pool", 4) as stack, ThreadPoolExecutor() as beside:
+        consumer = stack.consumer("plain", handle, concurrency=16, poll_interval=NEVER)
+        beside.submit(consumer.work, 4, stop)
+        try:
+            until(consumer.is_alive)
+            assert consumer.process_batch(messages("abcdef")) == ["processed"] * 6
+        finally:
+            stop.set()
+    assert len(threads) == 3 and not consumer._semaphore().queue
+
+
+def test_without_concurrency_the_workers_can_use_all_connections() -> None:
+    async def handle(db: Any, message: Message) -> None:
+        try:
+            both.wait()
+        finally:
+            stop.set()
+
+    both, stop = threading.Barrier(2, timeout=PATIENCE), threading.Event()
+    with started("pool", 2) as stack:
+        consumer = stack.consumer("plain", handle)
+        for it in messages("ab"):
+            consumer.put(it)
+        consumer.work(2, stop)
+    assert stored() == []
+
+
+@mark.parametrize("name", ["pool", "async_pool"])
+def test_a_call_in_a_handler_waits_for_no_second_permit(name: str) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "stored":
+            stop.set()
+        await settled(stack.consumer(f"after {message.id}", stack.book, concurrency=2).process_batch(messages("xy")))
+
+    stop = threading.Event()
+    with started(name, 2) as stack:
+        consumer = stack.consumer("plain", handle, concurrency=2, timeout=LIMIT)
+        assert stack.run(consumer.process_batch(messages("a"))) == ["processed"]
+        stack.run(consumer.put(Message("stored")))
+        stack.run(consumer.work(1, stop))
+    assert ledger() == list("xyxy")
+
+
+def test_a_stop_or_a_cancellation_ends_the_wait_for_a_permit() -> None:
+    async def run() -> None:
+        consumer, stop = stack.consumer("plain", stack.book, concurrency=2), asyncio.Event()
+        semaphore = consumer._semaphore()
+        busy = [Permit(semaphore), Permit(semaphore)]
+        await consumer.put(Message("stored"))
+        work = asyncio.create_task(consumer.work(4, stop))
+        calls = [asyncio.create_task(consumer.process_batch(messages(it))) for it in ("a", "bc")]
+        await stack.until(lambda: len(semaphore.queue) == 6)
+        assert value("SELECT leased_until IS NULL FROM inbox.sequenced_message")
+        stop.set()
+        for it in calls:
+            it.cancel()
+        _, pending = await asyncio.wait([work, *calls], timeout=PATIENCE)
+        assert (pending, list(semaphore.queue), ledger()) == (set(), busy, [])
+
+    with started("async_pool", 3) as stack:
+        stack.run(run())
+
+
+def test_a_call_ends_although_one_of_its_tasks_has_got_no_permit() -> None:
+    """The first task queues again after `a`, but behind a stranger, who gets the permit when the second task has run `b`."""
+
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "a":
+            Permit(consumer._semaphore())
+
+    with started("async_pool", 3) as stack:
+        consumer = stack.consumer("plain", handle, concurrency=2)
+        Permit(consumer._semaphore())
+        assert stack.run(asyncio.wait_for(consumer.process_batch(messages("ab")), PATIENCE)) == ["processed"] * 2
+
+
+@mark.parametrize("name", ["pool", "async_pool", "psycopg2", "asyncpg"])
+@mark.parametrize("way", ["single", "batch", "list"])
+def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
+    """The application holds two of three connections. One task keeps the third, until the other task has given up."""
+
+    async def handle(db: Any, given: object) -> None:
+        await stack.until(lambda: len(consumer._semaphore().queue) == 1 and begin.call_count > 1)
+
+    async def run() -> Any:
+        async with stack.transaction() as first, stack.transaction() as second:
+            for it in first, second:
+                await stack.execute(it, "SELECT 1")
+            async with stack.transaction() as third:
+                await stack.execute(third, "SELECT 1")
+                setattr(consumer._pool_key(), "timeout" if "pool" in name else "_timeout", 0.1)
+                with raises(Exception, match="after 0.10 sec|timeout 0.10"):
+                    await settled(consumer.process_batch(messages("abcdefgh")))
+            begin.reset_mock()
+            return await settled(consumer.process_batch(messages("abcdefgh")))
+
+    with started(name, 3) as stack:
+        new_consumer = stack.bulk_consumer if way == "list" else stack.consumer
+        consumer = new_consumer("plain", handle, concurrency=2, batch_size=1 if way == "single" else 4)
+        with (
+            patch("sequential_inbox._concurrency.BULK_MESSAGES_PER_TASK", 4),
+            patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
+            patch.object(consumer, "_begin", wraps=consumer._begin) as begin,
+        ):
+            assert stack.run(run()) == ["processed"] * 8
+    assert begin.call_count == 1 + 8 // consumer.batch_size
