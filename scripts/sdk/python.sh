@@ -13,7 +13,7 @@ caller=$PWD
 
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
-released_programs=(tests/programs/0.{7,8,9,10}.0/python/program.py)
+released_programs=(tests/programs/0.{7,8,9,10,11}.0/python/program.py)
 pytest=pytest==9.2.0
 opentelemetry="opentelemetry-sdk==1.45.2"
 tracers=(ddtrace==4.16.1 opentelemetry-instrumentation-psycopg==0.66b2)
@@ -51,7 +51,7 @@ lint() {
     "$venv/bin/ruff" check --quiet --no-cache examples scripts sdk tests
     PYTHONPATH=$types "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" \
         sdk/python/{sequential_inbox,hatch_build.py,tests/*.py} \
-        examples/{python,migrations}/*.py "$drivers"/*.py scripts/*/*.py
+        examples/{python,python/kafka,migrations}/*.py "$drivers"/*.py scripts/*/*.py
     for program in "${released_programs[@]}"; do # mypy refuses two modules of one name
         PYTHONPATH=$types "$venv/bin/mypy" --strict --cache-dir "$target/lint/mypy" "$program"
     done
@@ -97,7 +97,9 @@ install_wheel() {
 
 test_package() {
     run_pytest sdk/python/tests --edition=inbox.sql
-    ! with_repeats || run_pytest sdk/python/tests/test_{asyncio,batches,django,psycopg,sqlalchemy}.py --edition=extension
+    # A contributor's pytest imports the source, which lacks inbox.sql.
+    run_pytest sdk/python/tests --override-ini=pythonpath=. -k install
+    ! with_repeats || run_pytest sdk/python/tests/test_{asyncio,batches,bulk,django,psycopg,sqlalchemy}.py --edition=extension
 }
 
 test_installation() {
