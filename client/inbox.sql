@@ -6959,7 +6959,7 @@ LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
 -- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
 --
 -- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
--- and so does a rollback. It therefore never outlives its transaction, and it writes nothing.
+-- and so does a rollback. The guard therefore never outlives its transaction, and writes nothing.
 --
 -- Each edition has its own _inbox_guard_commit() and inbox_done(). They keep three facts, since each can be lost alone:
 --
@@ -6971,7 +6971,7 @@ LANGUAGE sql STABLE RETURN encode(@extschema@._inbox_no_payload(), 'hex');
 -- until the transaction ends, whereas ROLLBACK TO releases other locks. Citus would distribute the sequence.
 DO $$
 BEGIN
-    -- Until 0.9.0, it was unlogged. A promotion can leave such a sequence unreadable, even for ALTER and pg_dump.
+    -- Until 0.9.0, the sequence was unlogged, and a promotion could leave it unreadable, even for ALTER and pg_dump.
     IF (SELECT c.relpersistence = 'u' FROM pg_class c WHERE c.oid = to_regclass('@extschema@._inbox_last_take_seq'))
     THEN
         DROP SEQUENCE @extschema@._inbox_last_take_seq;
@@ -6991,7 +6991,7 @@ BEGIN
             'Turn autocommit off, and do not commit in the handler.';
 END $$;
 
--- Whether a take of this transaction is not done.
+-- Whether this transaction has taken a message, and has not called inbox_done() since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -7006,11 +7006,11 @@ END $$;
 --     consumer      as in the public call
 --     context       as in the public call
 --     message       the other arguments, as a row of sequenced_message that is not stored yet
---     payload       its bytes. NULL is a tombstone if the row says so, and otherwise means that they were omitted
+--     payload       the message's bytes. NULL is a tombstone if message.is_tombstone, and otherwise means "omitted"
 --     claim_names   the names under which the consumer may know the message. A new claim gets the first one
 --     may_replace   whether the message has a record before it is claimed, whose instance must then be locked, too
 
--- Whether one of the two arguments differs from its default, which each edition defines.
+-- Whether the caller has passed payload or payload_text, even as NULL. Each edition defines the "omitted" defaults.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_was_payload_passed(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
@@ -7026,7 +7026,7 @@ SELECT @extschema@._inbox_raise_invalid(
     'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
     'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
 
--- Returns the bytes that one of the two arguments has, or NULL.
+-- Returns the bytes of whichever argument was passed, or NULL. Raises an error if both have a value, and they differ.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -7051,13 +7051,13 @@ BEGIN
     RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
 END $$;
 
--- Returns the type under which a message is claimed and stored. Its label only counts if it has a context, and its
--- sequence is declared with types.
+-- Returns the type under which a message is claimed and stored: the caller's `label` if the message has a context and
+-- its sequence is declared with types, and otherwise the consumer's name.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_type(is_untyped boolean, consumer text, context text, label text)
 RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(label, consumer) END;
 
--- Returns the row of a delivery. The caller still has to mark a tombstone.
+-- Builds the unstored row of a delivery. The caller still has to set is_tombstone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
     declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
     message_key bytea, headers jsonb)
@@ -7123,11 +7123,11 @@ BEGIN
     IF former.was_untyped AND NOT is_untyped THEN
         names := names || array_remove(@extschema@._inbox_names_of(consumer), names[1]);
     END IF;
-    -- Once another sequence has declared the type, its claims are no longer ours.
+    -- Once another sequence has declared the type, the claims under that name belong to that sequence.
     IF former.had_type AND @extschema@._inbox_sequence_of(label) IS NULL THEN
         names := names || array_remove(ARRAY[@extschema@._inbox_stream_name(label)], names[1]);
     END IF;
-    -- An invalid message with this id is stored as a plain one. It comes back after an operator has retried it.
+    -- A message with a substitute id is stored under its consumer's name, and returns when an operator retries it.
     IF @extschema@._inbox_is_substitute_id(key) THEN
         names := names || array_remove(ARRAY[consumer], names[1]);
     END IF;
@@ -7141,7 +7141,8 @@ BEGIN
     RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
 END $$;
 
--- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
+-- Locks only the consumer's row in inbox_paused_consumer. An unknown name is paused too, because its consumer may be
+-- about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
@@ -7167,7 +7168,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_pause IS
     'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
 
--- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+-- Extends the retention of open instances by the length of the pause. Locks them sorted by context, as a batch does.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
 SET plan_cache_mode TO force_generic_plan SET enable_seqscan TO off SET jit TO off AS $$
@@ -7197,12 +7198,12 @@ COMMENT ON FUNCTION @extschema@.inbox_resume IS 'ends a pause; false: the consum
 
 -- Finds the record that a consumer already has of a message.
 --
---     has_payload   whether the delivery brings one. If so, a failure that inbox_fail() has stored without a payload
---                   is not found, because the resend must take its place
+--     has_payload   whether the delivery has a payload. If so, a failure that inbox_fail() has stored without one is
+--                   ignored, because the resend must take its place
 --     stored        the id of the record, or NULL
---     claim_name    the name under which it was found
---     is_dead       whether it is a dead letter
---     yields        whether a valid delivery replaces it. That is so for a dead letter that was invalid, or was
+--     claim_name    the name under which the record was found
+--     is_dead       whether the record is a dead letter
+--     yields        whether a valid delivery replaces the record. True for a dead letter that was invalid, or was
 --                   rejected for its position or type, unless an operator has tried to run it since
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
     consumer text, claim_names text[], key text, has_payload boolean,
@@ -7267,10 +7268,11 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns true if a message turns out to be a duplicate before it is claimed. Otherwise, its claim still can. Raises an
--- error for a new message without a payload. Takes the gate, and without a payload, claims.
+-- Returns true if a message is known to be a duplicate before it is claimed. After false, the claim can still reveal a
+-- duplicate. Raises an error for a new message without a payload. Takes the gate, and also claims if there is no
+-- payload.
 --
---     is_declared   whether its sequence has its type. True without a context
+--     is_declared   whether the sequence declares the message's type. True without a context
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     has_payload boolean, claim_names text[], is_declared boolean)
@@ -7280,8 +7282,8 @@ DECLARE
     key         text := message.idempotence_id;
     is_valid    boolean := @extschema@._inbox_is_valid_key(message.message_type, key) IS TRUE
         AND (context IS NULL OR @extschema@._inbox_is_valid_key(message.message_type, context));
-    -- A duplicate must neither create an instance nor be refused for its type. A take with arrival ordering creates
-    -- none, so it goes on to the claim.
+    -- Look for an existing claim first, because a duplicate must neither create an instance nor be refused for its
+    -- type. A take of a declared type with arrival ordering risks neither, and skips the lookup.
     looks_first boolean := context IS NOT NULL
         AND NOT (is_declared AND intent = 'take' AND declared.ordering = 'arrival');
 BEGIN
@@ -7346,16 +7348,16 @@ BEGIN
     END IF;
 END $$;
 
--- Screens a delivery. A wrong configuration always raises an error. An invalid message does so too, unless it is known
--- already or the intent is 'fail'. Takes the gate.
+-- Looks a delivery up, and validates it. A wrong configuration always raises an error. So does an invalid message,
+-- unless it is already known or the intent is 'fail'. Takes the gate.
 --
---     finding   'new'            it can be admitted. Its claim may still show that it is a duplicate
+--     finding   'new'            the message can be admitted. Its claim may still show that it is a duplicate
 --               'duplicate'      it has a claim, and no record
 --               'stored'         its record decides what happens
 --               'invalid'        its type, position or size is wrong
---               'unidentified'   the same for its id or context, so that it cannot be stored under them
---     stored    the id of that record
---     problem   the message of the error, for the last two findings
+--               'unidentified'   its id or context is wrong, so it cannot be stored under them
+--     stored    the id of the message's record, if it has one
+--     problem   the error text, for 'invalid' and 'unidentified'
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
     intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[], OUT finding text, OUT stored bigint, OUT problem text)
@@ -7369,7 +7371,7 @@ DECLARE
     is_duplicate boolean;
     substitute   text;
 BEGIN
-    IF is_bound THEN     -- otherwise, a record with this id is of another message
+    IF is_bound THEN     -- otherwise, any record with this id belongs to a message of another type
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
         -- Without a payload, the caller can only mean the stored message.
         reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
@@ -7401,7 +7403,7 @@ BEGIN
         IF NOT is_duplicate AND context IS NOT NULL THEN
             PERFORM @extschema@._inbox_check_fit(declared, message, is_declared);
         END IF;
-        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- a take may run a larger message
+        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- only storing has a size limit
             PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
         END IF;
         finding := CASE WHEN is_duplicate THEN 'duplicate' ELSE 'new' END;
@@ -7426,7 +7428,7 @@ END $$;
 -- claimed like that of a plain consumer, with NULL for its declaration.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
--- index sees it. The probe for a stream is rolled back, so its instance need not exist.
+-- index can see such a record. A stream's probe is always rolled back, so it can use the nonexistent instance -1.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -7446,14 +7448,15 @@ BEGIN
     END LOOP;
 END $$;
 
--- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
--- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+-- Checks a message again after the caller has claimed it. Deletes the claim and returns false if the message is claimed
+-- under another name, or has a record that this delivery does not replace. The screening cannot rule that out:
 --
 --     1. A screens the message, and finds nothing.
 --     2. B records a failure of it, which stores it and deletes its claim, and commits.
 --     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
 --
---     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
+--     is_acceptable   whether the delivery is valid and not rejected. Only then can it replace a dead letter; see
+--                     `yields` in _inbox_stored_copy()
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
     declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
 RETURNS boolean
@@ -7514,8 +7517,8 @@ BEGIN
     RETURN 'process';
 END $$;
 
--- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
--- lock, whose holder may be waiting for the claim.
+-- Aborts a delivery whose message has just failed in another transaction. Replacing that failure needs the lock of the
+-- context, and waiting for it could deadlock: we hold the claim, which the lock's holder may be waiting for.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -7523,8 +7526,8 @@ BEGIN
         MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
 END $$;
 
--- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
--- and the next transaction that has the lock gives it its place. Takes the claim.
+-- Does _inbox_admit_delivery() for a put while a running handler has locked the instance. The message is stored as
+-- INCOMING, and a later transaction that holds the lock places it in the line. Takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
     declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[])
@@ -7547,8 +7550,8 @@ END $$;
 
 -- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
 --
---     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
---                _inbox_admit() then locks the instance
+--     instance   the locked instance, or NULL if the caller has locked none, as in a take for an arrival context
+--                without a line. _inbox_admit() then locks the instance if it needs one
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
     intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
     message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
@@ -7556,16 +7559,17 @@ RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
-    ignored bigint;     -- PERFORM would be a statement for the executor
+    ignored bigint;     -- an assignment is cheaper than PERFORM, which starts the executor
 BEGIN
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
         declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
     THEN
-        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        -- Two cases skip the check for a reused id: a failure, whose caller screens the message again, and a rejected
+        -- resend, which is dropped because its dead letter already exists.
         IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
             PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
         END IF;
-        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+        IF intent <> 'take' THEN     -- a put or failure has opened the line, which may be empty
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         END IF;
         RETURN 'duplicate';
@@ -7585,9 +7589,10 @@ END $$;
 -- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
 -- record. Returns the decision:
 --
---     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
---     'buffered'    it is stored, and a poll will return it
---     'rejected'    it is stored as a dead letter
+--     'process'     a take has marked the message as processed. For a failure, the caller holds the claim, and stores
+--                   the message
+--     'buffered'    the message is stored, and a poll will return it
+--     'rejected'    the message is stored as a dead letter
 --     'duplicate'   nothing has changed
 --
 -- A put does not wait for a running handler, unless the message has a record, and thus already a place.
@@ -7608,7 +7613,8 @@ BEGIN
         END IF;
         instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
-            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            -- Requeue due retries first, since no poll does so during a pause. Otherwise, the message would be rejected
+            -- because of a retry that could have run.
             PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
             instance := @extschema@._inbox_lock_instance(instance.id);
         END IF;
@@ -7636,8 +7642,8 @@ BEGIN
         may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
--- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
--- else its record. The other results are those of _inbox_open_message().
+-- Claims a stored message if it belongs to this context, is due, and is the head of its line. Locks its instance, or
+-- its record if it has no instance. The results after is_claimed come from _inbox_open_message().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
@@ -7656,7 +7662,8 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
+        -- Requeue due retries, which may be ahead of this message. Wait for another transaction only if the sole retry
+        -- is this message itself.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -7668,12 +7675,13 @@ BEGIN
         FROM @extschema@.sequenced_message m
         WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
         is_claimed := head.id IS NOT DISTINCT FROM stored;
-        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        -- If another message has become the head since the poll, end this message's lease. The lease would otherwise
+        -- delay the message, or expire and count as a crash.
         IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
             PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- No instance has kept the record as it was:
+        -- A plain message has no instance lock to protect its record, so read the record again:
         --
         --     1. A and B both read a retry that is due.
         --     2. B gets the claim, and A waits for it.
@@ -7714,7 +7722,7 @@ BEGIN
         THEN
             RETURN 'handed_out';
         END IF;
-    ELSIF screened.finding = 'stored' AND is_paused THEN     -- its lease must not expire during the pause
+    ELSIF screened.finding = 'stored' AND is_paused THEN     -- end the lease, or it would expire in the pause
         turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
         PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
     END IF;
@@ -7724,9 +7732,10 @@ END $$;
 -- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
 -- with _inbox_ordinary_path() doing only that.
 --
--- extension/src/api/take.rs has the same preconditions. It needs a few more, because it cannot call the claim store.
--- And it can take back a claim without a trace, whereas other transactions still wait for one that SQL has deleted.
--- Once it has tried the claim, this path therefore never starts over: it goes on with the general path's admission.
+-- extension/src/api/take.rs has the same preconditions, and a few more because it cannot call the SQL claim store. The
+-- Rust code can also undo a claim without a trace, whereas other transactions still wait for a claim that SQL has
+-- deleted. After trying the claim, this path therefore never starts over, but goes on with the general path's
+-- admission.
 --
 -- All functions expect the declarations to be locked. delivery.sql explains their parameters.
 
@@ -7804,7 +7813,8 @@ BEGIN
     IF NOT @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
         RETURN 'duplicate';
     END IF;
-    -- The second look: see _inbox_arrival_claim() and _inbox_confirm_claim().
+    -- Check again, because a line or a record may have appeared before we got the claim. _inbox_arrival_claim() and
+    -- _inbox_confirm_claim() describe the races.
     SELECT (SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
             WHERE l.name = declared.name AND l.context_id = context) IS TRUE AS has_line,
         EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
@@ -7819,7 +7829,8 @@ BEGIN
         @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
 END $$;
 
--- Takes a new message that has the next position of a stream, and moves its instance on. Locks that, then the claim.
+-- Takes a new message that has the next position of a stream, and advances that position. Locks the instance, then the
+-- claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
     declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
     payload bytea, is_untyped boolean)
@@ -7832,7 +7843,7 @@ DECLARE
 BEGIN
     PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
     IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
-        -- The second look: the transaction that had the lock may have used the position, or stored a message.
+        -- Check again: the previous holder of the lock may have used the position, or stored a message.
         UPDATE @extschema@.sequence_instance i SET next_position = place + 1
         WHERE i.id = instance AND i.next_position = place AND i.processed_ahead = '{}'
           AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
@@ -7848,8 +7859,8 @@ BEGIN
         @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
 END $$;
 
--- The ordinary path of a message with a context. A new one that is put, has to wait or has release conditions is only
--- spared the screening, which would find nothing. Locks the instance, the claim and the record.
+-- The ordinary path of a message with a context. If a new message is put, has to wait or has release conditions, only
+-- the screening is skipped, which would find nothing. Locks the instance, the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
 RETURNS text
@@ -7897,7 +7908,7 @@ BEGIN
             RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
         END IF;
     ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
-        -- With a position, it may be another message that has the same id.
+        -- With positions, an apparent duplicate may be a different message with the same id.
         RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
     ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
         AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
@@ -7926,14 +7937,14 @@ BEGIN
 END $$;
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
--- Every decision of a take or put passes here, also those of a batch. Counts it as inbox_claim() and inbox_receive()
--- do, and makes the COMMIT of a duplicate wait for the standby. Returns the decision.
+-- Counts a decision as inbox_claim() and inbox_receive() do, and makes the COMMIT of a duplicate wait for the standby.
+-- Every decision of a take or put passes here, also in a batch. Returns the decision.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_answer(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text;     -- PERFORM would be a statement for the executor
+    ignored text;     -- an assignment is cheaper than PERFORM, which starts the executor
 BEGIN
     IF decision = 'duplicate' THEN
         ignored := @extschema@._inbox_await_standby();
@@ -7959,14 +7970,14 @@ BEGIN
     IF decision = 'undecided' THEN
         decision := @extschema@._inbox_general_path(intent, declared, consumer, context, message, payload);
     END IF;
-    IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
+    IF decision = 'handed_out' THEN     -- the message was already counted when it was stored
         RETURN true;
     END IF;
     decision := @extschema@._inbox_answer(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
 
--- inbox_take() without its defaults. The library calls this for all that it does not do itself.
+-- inbox_take() without its defaults. The library falls back to this function when its fast path does not apply.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
     consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
     headers jsonb, payload_text text)
@@ -8015,9 +8026,9 @@ BEGIN
     PERFORM @extschema@._inbox_check_delay('backoff', backoff);
 END $$;
 
--- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter
--- keeps messages that have failed together from being retried together. It only adds time, because a caller may need
--- the whole backoff.
+-- Returns the delay before the next attempt, or NULL if the message becomes a dead letter. `failures` counts its
+-- earlier failures. Jitter keeps messages that have failed together from being retried together, and only adds time,
+-- because a caller may need the whole backoff.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval)
 RETURNS interval
 LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
@@ -8026,8 +8037,8 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
--- and the instance to be locked.
+-- Stores a failed message, and deletes its claim. Returns 'retry' or 'dead_letter'. The caller holds the claim, and has
+-- locked the instance.
 --
 --     message         has the text of the failure as its last_error
 --     keeps_content   as in _inbox_store_message()
@@ -8073,7 +8084,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
-    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    -- The message may be invalid because of its size, but what is stored must stay small enough for pg_dump.
     PERFORM @extschema@._inbox_check_limit(
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
@@ -8101,7 +8112,7 @@ BEGIN
     RETURN 'ignored';
 END $$;
 
--- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+-- Does _inbox_fail_delivery() for a message that has a record. The stored content is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
     stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
     backoff interval)
@@ -8114,12 +8125,12 @@ DECLARE
 BEGIN
     IF NOT turn.is_claimed THEN
         RETURN 'ignored';
-    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- only the lease ends
         PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
         RETURN 'retry';
     ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
         payload := NULL;
-    ELSE     -- inbox_fail() has stored it without one
+    ELSE     -- inbox_fail() has stored the message without a payload
         failure.is_tombstone := message.is_tombstone;
     END IF;
     failure.last_error := message.last_error;
@@ -8127,9 +8138,9 @@ BEGIN
         turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
 END $$;
 
--- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
--- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
--- parameters. Expects the declarations to be locked.
+-- Records a failure or postponement. Follows the general path of inbox_take(), with its locks, so only a message that
+-- could run now can fail; one that has to wait is merely stored. Returns the result of inbox_record_failure().
+-- delivery.sql and _inbox_fail_claimed() explain the parameters. Expects the declarations to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, cause text, max_attempts integer, backoff interval)
@@ -8141,7 +8152,7 @@ DECLARE
     screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     decision    text;
 BEGIN
-    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing
+    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing, so COMMIT would not wait by itself
     IF screened.finding = 'stored' THEN
         RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
     ELSIF screened.finding = 'new' THEN
@@ -8154,7 +8165,7 @@ BEGIN
             declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
             backoff);
     ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
-        -- If a different message has just won its id, it is invalid now.
+        -- Screen again: if a different message has just claimed the same id, this delivery is now invalid.
         screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     END IF;
     IF screened.finding IN ('invalid', 'unidentified') THEN
@@ -8218,8 +8229,8 @@ BEGIN
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) IS
     'like inbox_record_failure(), but the message is due after exactly the delay, and uses no attempt';
--- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
--- do the rest.
+-- inbox_take_batch() and inbox_put_batch(). Set-based steps in ordering/batch.sql handle the common cases, and the
+-- remaining messages go through the single-message functions. That file also explains the parameters.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -8235,7 +8246,7 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns the size of a batch.
+-- Checks the array arguments of a batch, and returns its number of messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
     ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[],
     headers jsonb[])
@@ -8258,9 +8269,9 @@ END $$;
 
 -- Finds the valid messages of a batch. Of several with one key, only the first counts.
 --
---     valid      their subscripts
---     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
---                order to keep, so the first of several copies counts, too
+--     valid      the subscripts of the valid messages
+--     ordinary   the valid messages that a set-based step can handle: no part is above 1 MiB, and the key occurs once.
+--                A plain consumer has no order to keep, so the first of several copies qualifies, too
 CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
     payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
@@ -8306,23 +8317,25 @@ BEGIN
             LIMIT 1));
 END $$;
 
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
--- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
--- on. The results are subscripts.
+-- Finds the contexts that set-based steps can handle: those whose messages are all stored, and those with only new
+-- messages and duplicates. A message without a context is classified by itself. No instance is locked yet, so later
+-- steps check again what they rely on. All integer arrays hold subscripts into the batch.
 --
---     valid        a result of _inbox_valid_messages()
---     ordinary     the other one
---     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
---                  single calls count, too: if such a call created its instance, it would lock that out of order
---     stored       the messages of the first kind of contexts
---     fresh        the new messages of the second kind
---     duplicates   its other messages
+--     valid        the valid messages, from _inbox_valid_messages()
+--     ordinary     the valid messages that a set-based step can handle. Any other message leaves its whole context to
+--                  single calls
+--     unknown      the valid messages without a claim or a record, which need an instance. Includes messages left to
+--                  single calls, which would otherwise create and lock their instances out of order
+--     stored       the messages of contexts in which all are stored
+--     fresh        the new messages of contexts in which none is stored
+--     duplicates   the already claimed messages of contexts in which none is stored
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
     intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    -- Some duplicates need a single call: inbox_receive() returns details about each, and one with a position may be a
+    -- different message that reuses the id.
     takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
@@ -8330,7 +8343,8 @@ DECLARE
     claimed          boolean[];
     i                integer;
 BEGIN
-    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    -- Shortcut for a polled batch, in which the messages of a context are adjacent: look up only the first of each
+    -- context. If that is stored, the only set-based step that can apply is handing out stored messages.
     IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
         SELECT FROM unnest(all_ns) AS n
         WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
@@ -8372,14 +8386,14 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
--- duplicates, or new messages that it can store as INCOMING.
+-- Locks the instances that a batch needs. At READ COMMITTED, a take leaves a context unlocked if the batch has only
+-- duplicates for it, or new messages that can be stored as INCOMING.
 --
 --     unknown, duplicates   as in _inbox_classify_batch()
---     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
---     behind                those messages
+--     fresh                 the new messages. Returned without those that have moved to `behind`
+--     behind                the new messages to store as INCOMING
 --     instances             for each message, its locked instance
---     lines                 for each of the messages behind, its instance
+--     lines                 for each message in `behind`, its unlocked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
     declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
     unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
@@ -8404,7 +8418,7 @@ BEGIN
         declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
 END $$;
 
--- Answers with one decision for the selected messages, and returns the results with false for each of them.
+-- Reports one decision for all messages with the subscripts `ns`, and returns `results` with false for each of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
     declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
 RETURNS boolean[]
@@ -8420,10 +8434,10 @@ BEGIN
     RETURN results;
 END $$;
 
--- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+-- Runs the set-based steps of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
 --
 --     intent      'take', 'put' or 'receive'
---     results     for each message, what the public function returns. NULL marks one that is left
+--     results     for each message, what the public function returns, or NULL if it is left to a single call
 --     instances   for each message, its locked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
@@ -8446,7 +8460,7 @@ BEGIN
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
     kinds := @extschema@._inbox_classify_batch(
         declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
-    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- the single call reports the missing payload
         kinds.fresh := NULL;
     END IF;
     IF declared.name IS NOT NULL THEN
@@ -8501,8 +8515,8 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts,
--- the given order decides.
+-- Returns the subscripts of the messages without a result, in the lock order that all batches share. If an id occurs in
+-- two contexts, the outcome depends on which comes first, so the caller's order is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
     results boolean[], types text[], keys text[], contexts text[])
 RETURNS integer[]
@@ -8522,7 +8536,8 @@ BEGIN
         ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
 END $$;
 
--- Locks the declarations, then the instances sorted by context, then the claims.
+-- The shared body of inbox_take_batch() and inbox_put_batch(). Locks the declarations, then the instances sorted by
+-- context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
     intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
@@ -8547,7 +8562,7 @@ BEGIN
     ELSIF payloads IS NULL AND intent = 'put' THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    -- Any context will do, if the consumer has contexts.
+    -- Claim names depend only on whether a message has a context, so the sequence's name stands in for one.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
             (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])
@@ -8607,13 +8622,13 @@ COMMENT ON FUNCTION @extschema@.inbox_put_batch IS
 -- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
 --
 --     types          the names under which the consumer's lines are queued
---     contexts       if not NULL, it only looks at these contexts
---     plain_queues   the queues of _inbox_due in which it looks for plain messages
---     line_queues    the same for messages with a context
---     since          the due time at which the search starts. Afterwards, that of the first message, for the next
---                    search. While a snapshot is held, the index has entries of all messages that were processed, and
---                    a poll should pass them only once
---     messages       the ids of their records, the oldest first
+--     contexts       the only contexts to search, or NULL for all
+--     plain_queues   the queues of _inbox_due to search for plain messages
+--     line_queues    the queues to search for messages with a context
+--     since          the due time at which the search starts. Returned as the due time of the first message found,
+--                    where the next search resumes. An old snapshot keeps the index entries of processed messages
+--                    alive, and a poll should scan past them only once
+--     messages       the record ids of the messages found, the oldest first
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
     INOUT since timestamptz, OUT messages bigint[])
@@ -8658,18 +8673,18 @@ BEGIN
         ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
--- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
--- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+-- Locks up to at_most of the messages that _inbox_due_messages() has found, and skips those that another transaction
+-- has locked. The instance is locked first. Locking a record also checks that its newest version is still due:
 --
 --     1. A finds a message that is due.
 --     2. B leases it, or records a failure with a backoff, and commits.
 --     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
 --
 --     tried           the retries that this poll has met already
---     wants_expired   whether it looks for messages whose lease has expired, or for those without one
---     heads           the heads and plain messages that it has locked
---     retries         the retries of lines, for which it has only locked the instance
---     lines           the instance of each of those
+--     wants_expired   true selects suspects, whose lease has expired, and false selects messages without a lease
+--     heads           the heads and plain messages that are now locked
+--     retries         the due retries with a context. Only their instances are locked
+--     lines           the instance of each of these retries
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
     due bigint[], tried bigint[], wants_expired boolean, at_most integer,
     OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
@@ -8702,9 +8717,9 @@ BEGIN
         LIMIT at_most) AS h;
 END $$;
 
--- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
--- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
--- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
+-- Locks up to at_most heads and plain messages in these queues, the oldest first, with their instances. Widens the
+-- search if other transactions have locked the first messages. Requeues due retries on the way, up to at_most or 100,
+-- whichever is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
     INOUT since timestamptz, OUT heads bigint[])
@@ -8728,12 +8743,12 @@ BEGIN
         IF locked.retries IS NOT NULL THEN
             requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
-            -- They have new due times, which are earlier if the clock was set back.
+            -- Requeued messages have new due times, which can be before `since` if the clock was set back.
             SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
             INTO since FROM unnest(requeued) AS r (id);
             tried := tried || locked.retries;
             requeues_left := requeues_left - greatest(cardinality(requeued), 1);
-            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+            IF requeues_left <= 0 THEN     -- from now on, search only the queue without retries
                 line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
             END IF;
         ELSE
@@ -8743,7 +8758,7 @@ BEGIN
     END LOOP;
 END $$;
 -- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
--- lease expires too, it has failed.
+-- second lease expires too, the message counts as failed.
 --
 -- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
 -- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
@@ -8757,9 +8772,10 @@ END $$;
 --
 -- All functions expect the declarations to be locked.
 
--- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
+-- Locks the oldest suspect and returns its id, or NULL. A suspect whose lease has expired again is recorded as a crash
+-- and passed over, up to 100 times per call.
 --
---     since   when the oldest lease has expired
+--     since   the expiry time of the oldest lease, where the search starts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
     backoff interval, since timestamptz)
@@ -8797,12 +8813,12 @@ BEGIN
         WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
 END $$;
 
--- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
--- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
--- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
--- locked.
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll sets yields_until: the other
+-- messages get as much time as the previous suspect has held them up, at most one lease. They get at least a hundredth
+-- of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be locked.
 --
---     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+--     has_more   whether the poll was full. Any shorter poll ends the yielding, because an empty one is rare under
+--                steady traffic
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -8818,8 +8834,9 @@ BEGIN
     END IF;
 END $$;
 
--- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
--- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+-- Leases a suspect. Marks it and the next suspects to yield when a poll next finds them. Marking just one successor
+-- would not do, because concurrent polls each lock a different suspect. Expects the suspect to be locked, and locks the
+-- others with their instances.
 --
 --     since   as in _inbox_lock_suspect()
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(
@@ -8842,12 +8859,12 @@ END $$;
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked.
 
--- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
--- the waiting ones that are next. Expects the instances to be locked.
+-- Returns a run for each head: the head and up to at_most successors. These are the other READY messages of its
+-- context, or else the WAITING messages that are next. Expects the instances to be locked.
 --
---     messages    the ids of their records, run after run
---     sizes       the bytes of each
---     are_ready   whether each is READY
+--     messages    the record ids, run after run
+--     sizes       the size of each message, in bytes
+--     are_ready   whether each message is READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -8882,18 +8899,18 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
         WHERE r.is_blocked IS NOT TRUE
         UNION ALL
-        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
+        -- The WAITING messages. For those that follow the head without a gap, `after` equals the head's position.
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
-            -- The window does not order them: a plan for an arrival line, as Citus makes one, leaves it out.
+            -- Do not rely on the window's order: a plan made for an arrival line, as with Citus, omits the window.
             ORDER BY o.position LIMIT at_most) AS w
         -- The places of an arrival line may have gaps.
         WHERE (w.after = h.position OR declared.ordering = 'arrival')
-          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
-          -- message is READY.
+          -- Processing the head must release these messages, which it does not if it was forced, if a failure holds the
+          -- line back, or if another message is READY.
           AND (
             SELECT coalesce(
                     l.next_position = h.position,
@@ -8903,9 +8920,9 @@ BEGIN
             FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases up to this many messages with up to 16 MiB, but at least one, and no suspect. The first round takes few
--- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
--- one fills up with as many contexts as it takes. Locks their instances and heads.
+-- Leases up to at_most messages that are not suspects, within 16 MiB; the first message may exceed that. Round 1 takes
+-- long runs from few contexts, which is cheaper per message and leaves the other contexts to other pollers. Round 2
+-- fills the remainder from as many contexts as needed. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
     declared @extschema@.sequence_type, name text, types text[], contexts text[], at_most integer,
     max_per_context integer, lease interval)
@@ -8949,7 +8966,7 @@ BEGIN
     RETURN leased;
 END $$;
 
--- Leases one suspect, or else up to this many other messages. Locks their instances and heads.
+-- Leases one suspect (see suspects.sql), or else up to at_most other messages. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
     lease interval, max_attempts integer, backoff interval)

@@ -76,7 +76,7 @@ impl Entry {
         (self.kind != UNUSED).then(|| String::from_utf8_lossy(self.name_of()).into_owned())
     }
 
-    /// Returns since when the entry counts.
+    /// When the entry started counting, as a Postgres timestamp.
     pub fn since(&self) -> i64 {
         self.since
     }
@@ -88,7 +88,6 @@ impl Entry {
         })
     }
 
-    /// Adds to a counter.
     pub fn add(&self, counter: Counter, number: u64) {
         self.counters[counter as usize].fetch_add(number, Ordering::Relaxed);
     }
@@ -112,7 +111,7 @@ impl Entry {
 
 /// The counters of up to `N` names. All further names share one entry.
 pub struct Table<const N: usize> {
-    /// Entries before this one are taken.
+    /// How many entries are in use, from the start of `entries`.
     used: usize,
     generation: u64,
     entries: [Entry; N],
@@ -123,7 +122,6 @@ impl<const N: usize> Table<N> {
     /// The place of the shared entry.
     const OTHERS: usize = N;
 
-    /// A table without names.
     pub fn empty(now: i64) -> Self {
         let mut others = Entry::unused();
         others.start(now);
@@ -135,12 +133,12 @@ impl<const N: usize> Table<N> {
         }
     }
 
-    /// Changes when entries move. Places of an earlier generation are not valid.
+    /// A number that changes when entries move, which invalidates all places returned before.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Returns the entry at a place.
+    /// Returns the entry at a place from [`Self::find`], which may be the shared entry.
     pub fn entry(&self, place: usize) -> &Entry {
         self.entries.get(place).unwrap_or(&self.others)
     }
@@ -153,7 +151,7 @@ impl<const N: usize> Table<N> {
             .or_else(|| (self.used == N).then_some(Self::OTHERS))
     }
 
-    /// Does the same, and creates the entry if there is none.
+    /// Like [`Self::find`], but creates a missing entry.
     pub fn find_or_take(&mut self, database: u32, kind: Kind, name: &str, now: i64) -> usize {
         if let Some(found) = self.find(database, kind, name) {
             return found;

@@ -10,10 +10,11 @@ use crate::base::call::Call;
 use crate::base::spi::{Db, Statement};
 use crate::base::value::value;
 
-/// While a script creates or upgrades an extension, Postgres saves each changed privilege as an initial one, and `pg_dump`
-/// leaves initial privileges out. Postgres has no function that suspends this.
+/// Runs `run` as if no extension script were running. During a script, Postgres saves each changed privilege as an
+/// initial one, which `pg_dump` leaves out. Postgres has no function that suspends this.
 fn outside_script<T>(run: impl FnOnce() -> T) -> T {
-    // SAFETY: a backend has one thread. This is no setting, so Postgres keeps no copy that it could restore later.
+    // SAFETY: a backend has one thread. `creating_extension` is not a setting, so Postgres keeps no copy that it could
+    // restore later.
     let set = |is_in_script| unsafe { (&raw mut pg_sys::creating_extension).replace(is_in_script) };
     let was_in_script = set(false);
     PgTryBuilder::new(AssertUnwindSafe(run))

@@ -27,11 +27,12 @@ mod tests {
         assert_eq!([claim(), claim()], [Some(true), Some(false)]);
     }
 
-    /// Postgres reports it at its next check, even if the lock has arrived meanwhile.
+    /// Postgres reports a lock timeout at its next interrupt check, even if the lock has been granted meanwhile.
     #[pg_test]
     fn a_lock_timeout_that_is_reported_late_does_not_fail_the_statement() {
         let ends_with_timeout = || {
-            // SAFETY: starts the timer of a lock that arrives when it ends, and waits for its signal.
+            // SAFETY: starts the lock timer and waits for its signal, as if a lock were granted just as the timer
+            // fires.
             unsafe {
                 enable_timeout_after(LOCK_TIMEOUT, 1);
                 while (&raw const pg_sys::InterruptPending).read_volatile() == 0 {}

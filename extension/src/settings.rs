@@ -13,7 +13,7 @@ use std::time::Duration;
 use pgrx::guc::{GucContext, GucFlags, GucRegistry, GucSetting};
 use pgrx::prelude::*;
 
-/// The table `inbox_setting` has the value.
+/// Marks a parameter as not set, so that the value in the table `inbox_setting` applies.
 const NOT_SET: i32 = -1;
 
 const DAY: i32 = 24 * 60 * 60;
@@ -25,7 +25,7 @@ static HOUSEKEEPING_BATCH_SIZE: GucSetting<i32> = GucSetting::<i32>::new(1000);
 static HOUSEKEEPING_DATABASES: GucSetting<Option<CString>> =
     GucSetting::<Option<CString>>::new(Some(c""));
 static HOUSEKEEPING_INTERVAL: GucSetting<i32> = GucSetting::<i32>::new(60_000);
-/// Not "off": an `inbox.sql` on the same server takes that word for an explicit SET.
+/// The default is spelled "false", because an `inbox.sql` on the same server would take "off" for an explicit SET.
 static NOTIFY: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"false"));
 static ROTATION_LOCK_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(100);
 static TRACK: GucSetting<bool> = GucSetting::<bool>::new(true);
@@ -144,7 +144,7 @@ fn inbox_setting_3(name: &str) -> String {
     })
 }
 
-/// Refuses zero. Zero is between the smallest value and [`NOT_SET`].
+/// Refuses zero, which the parameter's range cannot exclude because it must include [`NOT_SET`].
 unsafe extern "C-unwind" fn check_not_zero(
     value: *mut c_int,
     _extra: *mut *mut c_void,
@@ -241,7 +241,7 @@ pub fn define() {
             c"Whether NOTIFY sequential_inbox announces READY messages.",
             IN_TABLE,
             &NOTIFY,
-            // A transaction that sends a notification cannot be prepared.
+            // Any user may turn notifications off, because a transaction that sends one cannot be prepared.
             GucContext::Userset,
             GucFlags::default(),
             Some(check_boolean),

@@ -30,7 +30,7 @@ type Counters = AssertPGRXSharedMemory<Table<ENTRIES>>;
 // SAFETY: only this extension uses the name.
 static TABLE: PgLwLock<Counters> = unsafe { PgLwLock::new(c"sequential_inbox_statistics") };
 
-/// Where this session's names have their entries.
+/// This session's cache of each name's place in [`TABLE`]. Valid for one generation of that table.
 #[derive(Default)]
 struct Places {
     generation: u64,
@@ -49,7 +49,7 @@ impl Places {
 
 thread_local! {
     static PLACES: RefCell<Places> = RefCell::default();
-    /// With the level of subtransactions at which each one began.
+    /// The waits passed to [`Wait::leave_to_sql`], each with the subtransaction level at which it began.
     static WAITS_IN_SQL: RefCell<Vec<(i32, Wait)>> = RefCell::default();
 }
 
@@ -86,7 +86,7 @@ fn database() -> u32 {
     unsafe { pg_sys::MyDatabaseId }.to_u32()
 }
 
-/// Whether this session counts.
+/// Whether this session collects statistics.
 pub fn is_on() -> bool {
     is_preloaded() && track()
 }
@@ -109,7 +109,7 @@ pub fn count(kind: Kind, name: &str, counter: Counter, number: usize) {
             let known = places.of(kind).get(name).copied();
             let place = known.or_else(|| {
                 let found = table.find(database, kind, name)?;
-                // The shared entry can have any number of names.
+                // Names that share the overflow entry are not cached, because their number is unbounded.
                 if table.is_own(found) {
                     places.of(kind).insert(name.to_owned(), found);
                 }
@@ -120,14 +120,14 @@ pub fn count(kind: Kind, name: &str, counter: Counter, number: usize) {
                 return;
             }
         }
-        // This happens once for each name.
+        // The name needs a new entry, so the exclusive lock is taken once for each name.
         let mut table = TABLE.exclusive();
         let place = table.find_or_take(database, kind, name, now());
         table.entry(place).add(counter, number as u64);
     });
 }
 
-/// A wait for other transactions. Its end is counted too if it ends with an error.
+/// Times a wait for other transactions. The time is counted on drop, and thus also after an error.
 #[must_use = "the wait ends when this is dropped"]
 pub struct Wait {
     kind: Kind,
@@ -136,7 +136,8 @@ pub struct Wait {
 }
 
 impl Wait {
-    /// Begins a wait for messages that are in flight, if there are any and this session counts.
+    /// Starts timing a wait. `in_flight` counts the messages that other transactions hold. Returns `None` if there are
+    /// none, or if statistics are off.
     pub fn begin(kind: Kind, name: &str, in_flight: impl FnOnce() -> usize) -> Option<Self> {
         if !is_on() {
             return None;
@@ -153,7 +154,7 @@ impl Wait {
         })
     }
 
-    /// Does the same for one message.
+    /// Like [`Self::begin`], for one message.
     pub fn begin_if(kind: Kind, name: &str, is_in_flight: impl FnOnce() -> bool) -> Option<Self> {
         Self::begin(kind, name, || usize::from(is_in_flight()))
     }

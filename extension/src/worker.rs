@@ -19,13 +19,13 @@ use pgrx::prelude::*;
 
 use crate::settings;
 
-/// When the postmaster starts a crashed launcher again.
+/// How long the postmaster waits before it restarts a crashed launcher.
 const RESTART: Duration = Duration::from_secs(10);
 
-/// How often the launcher checks whether a worker has ended. Usually the end wakes it up.
+/// How often the launcher checks whether a worker has ended. Usually the worker's exit wakes the launcher sooner.
 const POLL: Duration = Duration::from_secs(1);
 
-/// How long a worker waits for a lock, such as that of a migration, while the other databases wait for it.
+/// Limits a worker's wait for a lock, such as a migration's, because the other databases get no housekeeping meanwhile.
 const LOCK_TIMEOUT: &CStr = c"10s";
 
 /// Registers the launcher if the postmaster is loading the library.
@@ -74,7 +74,7 @@ pub extern "C-unwind" fn sequential_inbox_launcher_main(_arg: pg_sys::Datum) {
     unsafe { pg_sys::proc_exit(1) }
 }
 
-/// Reads the configuration again if somebody has asked for it.
+/// Reloads the configuration after a SIGHUP.
 fn reload_if_asked() {
     if BackgroundWorker::sighup_received() {
         // SAFETY: no transaction is open.
@@ -190,7 +190,8 @@ pub extern "C-unwind" fn sequential_inbox_worker_main(database: pg_sys::Datum) {
     // apply to it.
     set(c"search_path", c"pg_catalog, pg_temp");
     set(c"lock_timeout", LOCK_TIMEOUT);
-    // Postgres does not apply this timeout to a worker, but housekeeping would take smaller steps.
+    // Postgres does not enforce `statement_timeout` in a worker, but housekeeping reads it and would take smaller
+    // steps.
     set(c"statement_timeout", c"0");
     let start = Instant::now();
     while run_batch() && start.elapsed() < settings::housekeeping_interval() {}

@@ -1,5 +1,5 @@
--- Batches. ordering/batch.sql takes the common cases and explains the parameters, and the functions for single messages
--- do the rest.
+-- inbox_take_batch() and inbox_put_batch(). Set-based steps in ordering/batch.sql handle the common cases, and the
+-- remaining messages go through the single-message functions. That file also explains the parameters.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -15,7 +15,7 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns the size of a batch.
+-- Checks the array arguments of a batch, and returns its number of messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_batch(
     ids text[], contexts text[], types text[], positions bigint[], payloads bytea[], message_keys bytea[],
     headers jsonb[])
@@ -38,9 +38,9 @@ END $$;
 
 -- Finds the valid messages of a batch. Of several with one key, only the first counts.
 --
---     valid      their subscripts
---     ordinary   those that a set-based step could take: small ones whose key occurs once. A plain consumer has no
---                order to keep, so the first of several copies counts, too
+--     valid      the subscripts of the valid messages
+--     ordinary   the valid messages that a set-based step can handle: no part is above 1 MiB, and the key occurs once.
+--                A plain consumer has no order to keep, so the first of several copies qualifies, too
 CREATE OR REPLACE FUNCTION @extschema@._inbox_valid_messages(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], positions bigint[],
     payloads bytea[], message_keys bytea[], headers jsonb[], OUT valid integer[], OUT ordinary integer[])
@@ -86,23 +86,25 @@ BEGIN
             LIMIT 1));
 END $$;
 
--- Sorts out the contexts whose messages are all stored, and those with only new messages and duplicates. Without a
--- context, each message stands alone. It runs before anything is locked, so the next steps check again what they rely
--- on. The results are subscripts.
+-- Finds the contexts that set-based steps can handle: those whose messages are all stored, and those with only new
+-- messages and duplicates. A message without a context is classified by itself. No instance is locked yet, so later
+-- steps check again what they rely on. All integer arrays hold subscripts into the batch.
 --
---     valid        a result of _inbox_valid_messages()
---     ordinary     the other one
---     unknown      the valid messages without a claim or a record, which need an instance. Those that are left to
---                  single calls count, too: if such a call created its instance, it would lock that out of order
---     stored       the messages of the first kind of contexts
---     fresh        the new messages of the second kind
---     duplicates   its other messages
+--     valid        the valid messages, from _inbox_valid_messages()
+--     ordinary     the valid messages that a set-based step can handle. Any other message leaves its whole context to
+--                  single calls
+--     unknown      the valid messages without a claim or a record, which need an instance. Includes messages left to
+--                  single calls, which would otherwise create and lock their instances out of order
+--     stored       the messages of contexts in which all are stored
+--     fresh        the new messages of contexts in which none is stored
+--     duplicates   the already claimed messages of contexts in which none is stored
 CREATE OR REPLACE FUNCTION @extschema@._inbox_classify_batch(
     declared @extschema@.sequence_type, types text[], keys text[], contexts text[], valid integer[], ordinary integer[],
     intent text, OUT unknown integer[], OUT stored integer[], OUT fresh integer[], OUT duplicates integer[])
 LANGUAGE plpgsql AS $$
 DECLARE
-    -- inbox_receive() describes a duplicate, and one with a position may turn out to be a different message.
+    -- Some duplicates need a single call: inbox_receive() returns details about each, and one with a position may be a
+    -- different message that reuses the id.
     takes_duplicates boolean := intent <> 'receive' AND NOT @extschema@._inbox_has_positions(declared);
     all_ns           integer[] := ARRAY(SELECT generate_subscripts(keys, 1));
     records          bigint[];
@@ -110,7 +112,8 @@ DECLARE
     claimed          boolean[];
     i                integer;
 BEGIN
-    -- A poll returns the messages of a context together. If the first one is stored, the context can only be a run.
+    -- Shortcut for a polled batch, in which the messages of a context are adjacent: look up only the first of each
+    -- context. If that is stored, the only set-based step that can apply is handing out stored messages.
     IF intent = 'take' AND cardinality(ordinary) = cardinality(keys) AND NOT EXISTS (
         SELECT FROM unnest(all_ns) AS n
         WHERE CASE WHEN contexts[n] = contexts[n - 1] THEN false ELSE (
@@ -152,14 +155,14 @@ BEGIN
         WINDOW w AS (PARTITION BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN n END)) AS c;
 END $$;
 
--- Locks the instances of a batch of a sequence. At READ COMMITTED, a take spares the contexts for which it only has
--- duplicates, or new messages that it can store as INCOMING.
+-- Locks the instances that a batch needs. At READ COMMITTED, a take leaves a context unlocked if the batch has only
+-- duplicates for it, or new messages that can be stored as INCOMING.
 --
 --     unknown, duplicates   as in _inbox_classify_batch()
---     fresh                 the same. Afterwards, it lacks the messages to store as INCOMING
---     behind                those messages
+--     fresh                 the new messages. Returned without those that have moved to `behind`
+--     behind                the new messages to store as INCOMING
 --     instances             for each message, its locked instance
---     lines                 for each of the messages behind, its instance
+--     lines                 for each message in `behind`, its unlocked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_contexts(
     declared @extschema@.sequence_type, intent text, types text[], keys text[], contexts text[], positions bigint[],
     unknown integer[], duplicates integer[], INOUT fresh integer[], OUT behind integer[], OUT instances bigint[],
@@ -184,7 +187,7 @@ BEGIN
         declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
 END $$;
 
--- Answers with one decision for the selected messages, and returns the results with false for each of them.
+-- Reports one decision for all messages with the subscripts `ns`, and returns `results` with false for each of them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
     declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
 RETURNS boolean[]
@@ -200,10 +203,10 @@ BEGIN
     RETURN results;
 END $$;
 
--- Takes the common cases of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
+-- Runs the set-based steps of a batch. Expects the declarations to be locked. Locks the instances, then the claims.
 --
 --     intent      'take', 'put' or 'receive'
---     results     for each message, what the public function returns. NULL marks one that is left
+--     results     for each message, what the public function returns, or NULL if it is left to a single call
 --     instances   for each message, its locked instance
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_batch(
     declared @extschema@.sequence_type, intent text, aliases text[], types text[], keys text[], contexts text[],
@@ -226,7 +229,7 @@ BEGIN
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
     kinds := @extschema@._inbox_classify_batch(
         declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
-    IF payloads IS NULL AND intent <> 'receive' THEN     -- a single call raises the error
+    IF payloads IS NULL AND intent <> 'receive' THEN     -- the single call reports the missing payload
         kinds.fresh := NULL;
     END IF;
     IF declared.name IS NOT NULL THEN
@@ -281,8 +284,8 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the messages that are left, in the order in which all batches lock them. If an id belongs to two contexts,
--- the given order decides.
+-- Returns the subscripts of the messages without a result, in the lock order that all batches share. If an id occurs in
+-- two contexts, the outcome depends on which comes first, so the caller's order is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
     results boolean[], types text[], keys text[], contexts text[])
 RETURNS integer[]
@@ -302,7 +305,8 @@ BEGIN
         ORDER BY contexts[n] COLLATE "C", CASE WHEN contexts[n] IS NULL THEN keys[n] END COLLATE "C", n);
 END $$;
 
--- Locks the declarations, then the instances sorted by context, then the claims.
+-- The shared body of inbox_take_batch() and inbox_put_batch(). Locks the declarations, then the instances sorted by
+-- context, then the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_deliver_batch(
     intent text, consumer text, keys text[], contexts text[], payloads bytea[], labels text[], positions bigint[],
     message_keys bytea[], headers jsonb[], payload_texts text[])
@@ -327,7 +331,7 @@ BEGIN
     ELSIF payloads IS NULL AND intent = 'put' THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    -- Any context will do, if the consumer has contexts.
+    -- Claim names depend only on whether a message has a context, so the sequence's name stands in for one.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
             (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])

@@ -3,7 +3,7 @@
 -- claimed like that of a plain consumer, with NULL for its declaration.
 
 -- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
--- index sees it. The probe for a stream is rolled back, so its instance need not exist.
+-- index can see such a record. A stream's probe is always rolled back, so it can use the nonexistent instance -1.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -23,14 +23,15 @@ BEGIN
     END LOOP;
 END $$;
 
--- Takes the second look at a message that the caller has just claimed. Gives the claim back and returns false if the
--- message is claimed under another name, or has a record that stays. The screening cannot rule that out:
+-- Checks a message again after the caller has claimed it. Deletes the claim and returns false if the message is claimed
+-- under another name, or has a record that this delivery does not replace. The screening cannot rule that out:
 --
 --     1. A screens the message, and finds nothing.
 --     2. B records a failure of it, which stores it and deletes its claim, and commits.
 --     3. A gets the claim. Without the second look, it would run a dead letter, or a retry that is not due.
 --
---     is_acceptable   whether the delivery is valid and not rejected. Only then does it replace a record that yields
+--     is_acceptable   whether the delivery is valid and not rejected. Only then can it replace a dead letter; see
+--                     `yields` in _inbox_stored_copy()
 CREATE OR REPLACE FUNCTION @extschema@._inbox_confirm_claim(
     declared @extschema@.sequence_type, consumer text, claim_names text[], key text, is_acceptable boolean)
 RETURNS boolean
@@ -91,8 +92,8 @@ BEGIN
     RETURN 'process';
 END $$;
 
--- A message cannot replace its failure without the lock of its context. Once it is claimed, it must not wait for that
--- lock, whose holder may be waiting for the claim.
+-- Aborts a delivery whose message has just failed in another transaction. Replacing that failure needs the lock of the
+-- context, and waiting for it could deadlock: we hold the claim, which the lock's holder may be waiting for.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -100,8 +101,8 @@ BEGIN
         MESSAGE = 'the message has failed in another transaction meanwhile', HINT = 'Run the transaction again.';
 END $$;
 
--- Does _inbox_admit_delivery() for a put while a running handler has the instance: it stores the message as INCOMING,
--- and the next transaction that has the lock gives it its place. Takes the claim.
+-- Does _inbox_admit_delivery() for a put while a running handler has locked the instance. The message is stored as
+-- INCOMING, and a later transaction that holds the lock places it in the line. Takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_put_incoming(
     declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[])
@@ -124,8 +125,8 @@ END $$;
 
 -- The rest of _inbox_admit_delivery(), once the context is locked. Takes the claim, and locks the record.
 --
---     instance   the locked instance. For a take, NULL means that an arrival context has no line. In all other cases,
---                _inbox_admit() then locks the instance
+--     instance   the locked instance, or NULL if the caller has locked none, as in a take for an arrival context
+--                without a line. _inbox_admit() then locks the instance if it needs one
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit_to_context(
     intent text, declared @extschema@.sequence_type, instance @extschema@.sequence_instance, context text,
     message @extschema@.sequenced_message, payload bytea, claim_names text[], may_replace boolean)
@@ -133,16 +134,17 @@ RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     verdict record := @extschema@._inbox_admit(declared, instance, context, message, intent = 'take', may_replace);
-    ignored bigint;     -- PERFORM would be a statement for the executor
+    ignored bigint;     -- an assignment is cheaper than PERFORM, which starts the executor
 BEGIN
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
         declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
     THEN
-        -- A failure screens it again instead. A rejected resend is dropped for the dead letter that it already has.
+        -- Two cases skip the check for a reused id: a failure, whose caller screens the message again, and a rejected
+        -- resend, which is dropped because its dead letter already exists.
         IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
             PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
         END IF;
-        IF intent <> 'take' THEN     -- the line that was opened for it may be empty
+        IF intent <> 'take' THEN     -- a put or failure has opened the line, which may be empty
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         END IF;
         RETURN 'duplicate';
@@ -162,9 +164,10 @@ END $$;
 -- Claims a new message with a context, and stores it if it has to wait or is put. Locks the instance, the claim and the
 -- record. Returns the decision:
 --
---     'process'     a take has counted it as processed. For a failure, the caller has its claim and stores it
---     'buffered'    it is stored, and a poll will return it
---     'rejected'    it is stored as a dead letter
+--     'process'     a take has marked the message as processed. For a failure, the caller holds the claim, and stores
+--                   the message
+--     'buffered'    the message is stored, and a poll will return it
+--     'rejected'    the message is stored as a dead letter
 --     'duplicate'   nothing has changed
 --
 -- A put does not wait for a running handler, unless the message has a record, and thus already a place.
@@ -185,7 +188,8 @@ BEGIN
         END IF;
         instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
-            -- No poll does this during a pause, and the message would be rejected for a retry that could have run.
+            -- Requeue due retries first, since no poll does so during a pause. Otherwise, the message would be rejected
+            -- because of a retry that could have run.
             PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
             instance := @extschema@._inbox_lock_instance(instance.id);
         END IF;
@@ -213,8 +217,8 @@ BEGIN
         may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
--- Takes the claim of a stored message if it is of this context, due, and the head of its line. Locks its instance, or
--- else its record. The other results are those of _inbox_open_message().
+-- Claims a stored message if it belongs to this context, is due, and is the head of its line. Locks its instance, or
+-- its record if it has no instance. The results after is_claimed come from _inbox_open_message().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
@@ -233,7 +237,8 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        -- A due retry may be ahead of it. Only for the message itself does this wait for another transaction.
+        -- Requeue due retries, which may be ahead of this message. Wait for another transaction only if the sole retry
+        -- is this message itself.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -245,12 +250,13 @@ BEGIN
         FROM @extschema@.sequenced_message m
         WHERE m.id = (SELECT l.head FROM @extschema@._inbox_line l WHERE l.id = instance.id);
         is_claimed := head.id IS NOT DISTINCT FROM stored;
-        -- If another message has got ahead of it since the poll, its lease would delay it, or count as a crash.
+        -- If another message has become the head since the poll, end this message's lease. The lease would otherwise
+        -- delay the message, or expire and count as a crash.
         IF message.leased_until <> coalesce(head.leased_until, '-infinity') THEN
             PERFORM @extschema@._inbox_end_lease(CASE WHEN head.leased_until IS NULL THEN instance.id END, stored);
         END IF;
     ELSIF @extschema@._inbox_claim_stored(NULL, message) THEN
-        -- No instance has kept the record as it was:
+        -- A plain message has no instance lock to protect its record, so read the record again:
         --
         --     1. A and B both read a retry that is due.
         --     2. B gets the claim, and A waits for it.

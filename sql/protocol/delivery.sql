@@ -6,11 +6,11 @@
 --     consumer      as in the public call
 --     context       as in the public call
 --     message       the other arguments, as a row of sequenced_message that is not stored yet
---     payload       its bytes. NULL is a tombstone if the row says so, and otherwise means that they were omitted
+--     payload       the message's bytes. NULL is a tombstone if message.is_tombstone, and otherwise means "omitted"
 --     claim_names   the names under which the consumer may know the message. A new claim gets the first one
 --     may_replace   whether the message has a record before it is claimed, whose instance must then be locked, too
 
--- Whether one of the two arguments differs from its default, which each edition defines.
+-- Whether the caller has passed payload or payload_text, even as NULL. Each edition defines the "omitted" defaults.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_was_payload_passed(payload bytea, payload_text text) RETURNS boolean
 LANGUAGE sql STABLE
 RETURN payload IS DISTINCT FROM @extschema@._inbox_no_payload()
@@ -26,7 +26,7 @@ SELECT @extschema@._inbox_raise_invalid(
     'the payload is missing', 'The inbox stores a message that has to wait or has failed, and the broker forgets it.',
     'Pass bytes as payload, or a string as payload_text. For a tombstone, pass NULL.') $$;
 
--- Returns the bytes that one of the two arguments has, or NULL.
+-- Returns the bytes of whichever argument was passed, or NULL. Raises an error if both have a value, and they differ.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_payload(payload bytea, payload_text text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -51,13 +51,13 @@ BEGIN
     RETURN CASE WHEN @extschema@._inbox_lock_declarations() THEN @extschema@._inbox_declaration(consumer) END;
 END $$;
 
--- Returns the type under which a message is claimed and stored. Its label only counts if it has a context, and its
--- sequence is declared with types.
+-- Returns the type under which a message is claimed and stored: the caller's `label` if the message has a context and
+-- its sequence is declared with types, and otherwise the consumer's name.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_type(is_untyped boolean, consumer text, context text, label text)
 RETURNS text
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN context IS NULL OR is_untyped THEN consumer ELSE coalesce(label, consumer) END;
 
--- Returns the row of a delivery. The caller still has to mark a tombstone.
+-- Builds the unstored row of a delivery. The caller still has to set is_tombstone.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delivery(
     declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
     message_key bytea, headers jsonb)
@@ -123,11 +123,11 @@ BEGIN
     IF former.was_untyped AND NOT is_untyped THEN
         names := names || array_remove(@extschema@._inbox_names_of(consumer), names[1]);
     END IF;
-    -- Once another sequence has declared the type, its claims are no longer ours.
+    -- Once another sequence has declared the type, the claims under that name belong to that sequence.
     IF former.had_type AND @extschema@._inbox_sequence_of(label) IS NULL THEN
         names := names || array_remove(ARRAY[@extschema@._inbox_stream_name(label)], names[1]);
     END IF;
-    -- An invalid message with this id is stored as a plain one. It comes back after an operator has retried it.
+    -- A message with a substitute id is stored under its consumer's name, and returns when an operator retries it.
     IF @extschema@._inbox_is_substitute_id(key) THEN
         names := names || array_remove(ARRAY[consumer], names[1]);
     END IF;

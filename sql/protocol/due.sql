@@ -4,13 +4,13 @@
 -- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
 --
 --     types          the names under which the consumer's lines are queued
---     contexts       if not NULL, it only looks at these contexts
---     plain_queues   the queues of _inbox_due in which it looks for plain messages
---     line_queues    the same for messages with a context
---     since          the due time at which the search starts. Afterwards, that of the first message, for the next
---                    search. While a snapshot is held, the index has entries of all messages that were processed, and
---                    a poll should pass them only once
---     messages       the ids of their records, the oldest first
+--     contexts       the only contexts to search, or NULL for all
+--     plain_queues   the queues of _inbox_due to search for plain messages
+--     line_queues    the queues to search for messages with a context
+--     since          the due time at which the search starts. Returned as the due time of the first message found,
+--                    where the next search resumes. An old snapshot keeps the index entries of processed messages
+--                    alive, and a poll should scan past them only once
+--     messages       the record ids of the messages found, the oldest first
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_messages(
     consumer text, types text[], contexts text[], plain_queues text[], line_queues text[], at_most bigint,
     INOUT since timestamptz, OUT messages bigint[])
@@ -55,18 +55,18 @@ BEGIN
         ORDER BY d.due_at, d.id LIMIT at_most) AS f;
 END $$;
 
--- Locks up to this many of the due messages that _inbox_due_messages() has found, and skips those that another
--- transaction has. The instance is locked first. The lock of a record also checks its newest version:
+-- Locks up to at_most of the messages that _inbox_due_messages() has found, and skips those that another transaction
+-- has locked. The instance is locked first. Locking a record also checks that its newest version is still due:
 --
 --     1. A finds a message that is due.
 --     2. B leases it, or records a failure with a backoff, and commits.
 --     3. A locks it. Without the check, both polls would return it, or A would skip the backoff.
 --
 --     tried           the retries that this poll has met already
---     wants_expired   whether it looks for messages whose lease has expired, or for those without one
---     heads           the heads and plain messages that it has locked
---     retries         the retries of lines, for which it has only locked the instance
---     lines           the instance of each of those
+--     wants_expired   true selects suspects, whose lease has expired, and false selects messages without a lease
+--     heads           the heads and plain messages that are now locked
+--     retries         the due retries with a context. Only their instances are locked
+--     lines           the instance of each of these retries
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due(
     due bigint[], tried bigint[], wants_expired boolean, at_most integer,
     OUT heads bigint[], OUT retries bigint[], OUT lines bigint[])
@@ -99,9 +99,9 @@ BEGIN
         LIMIT at_most) AS h;
 END $$;
 
--- Locks up to this many heads and plain messages in these queues, the oldest first, with their instances. It looks
--- further if other transactions have the first messages. It requeues the retries that it meets, but only as many as it
--- may return, or 100 if that is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
+-- Locks up to at_most heads and plain messages in these queues, the oldest first, with their instances. Widens the
+-- search if other transactions have locked the first messages. Requeues due retries on the way, up to at_most or 100,
+-- whichever is more: later polls do the rest. _inbox_due_messages() explains the other parameters.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_heads(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], queues text[], at_most integer,
     INOUT since timestamptz, OUT heads bigint[])
@@ -125,12 +125,12 @@ BEGIN
         IF locked.retries IS NOT NULL THEN
             requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
-            -- They have new due times, which are earlier if the clock was set back.
+            -- Requeued messages have new due times, which can be before `since` if the clock was set back.
             SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
             INTO since FROM unnest(requeued) AS r (id);
             tried := tried || locked.retries;
             requeues_left := requeues_left - greatest(cardinality(requeued), 1);
-            IF requeues_left <= 0 THEN     -- only the queue READY has no retries
+            IF requeues_left <= 0 THEN     -- from now on, search only the queue without retries
                 line_queues := CASE WHEN 'READY' = ANY (queues) THEN ARRAY['READY'] ELSE '{}' END;
             END IF;
         ELSE

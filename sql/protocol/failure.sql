@@ -8,9 +8,9 @@ BEGIN
     PERFORM @extschema@._inbox_check_delay('backoff', backoff);
 END $$;
 
--- Returns when a message with this many earlier failures is retried, or NULL if it becomes a dead letter. The jitter
--- keeps messages that have failed together from being retried together. It only adds time, because a caller may need
--- the whole backoff.
+-- Returns the delay before the next attempt, or NULL if the message becomes a dead letter. `failures` counts its
+-- earlier failures. Jitter keeps messages that have failed together from being retried together, and only adds time,
+-- because a caller may need the whole backoff.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_backoff(failures integer, max_attempts integer, backoff interval)
 RETURNS interval
 LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
@@ -19,8 +19,8 @@ LANGUAGE sql RETURN CASE WHEN failures + 1 < max_attempts THEN
         least(extract(epoch FROM backoff) * 2 ^ least(failures, 40) * (1 + random() / 4), 3600)))
 END;
 
--- Stores a message for a later attempt, and deletes its claim. Returns 'retry' or 'dead_letter'. Expects that claim,
--- and the instance to be locked.
+-- Stores a failed message, and deletes its claim. Returns 'retry' or 'dead_letter'. The caller holds the claim, and has
+-- locked the instance.
 --
 --     message         has the text of the failure as its last_error
 --     keeps_content   as in _inbox_store_message()
@@ -66,7 +66,7 @@ LANGUAGE plpgsql AS $$
 DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
-    -- It may be invalid because it is too large. pg_dump still has to be able to read it.
+    -- The message may be invalid because of its size, but what is stored must stay small enough for pg_dump.
     PERFORM @extschema@._inbox_check_limit(
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
@@ -94,7 +94,7 @@ BEGIN
     RETURN 'ignored';
 END $$;
 
--- Does _inbox_fail_delivery() for a message that has a record, whose content stays.
+-- Does _inbox_fail_delivery() for a message that has a record. The stored content is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_stored(
     stored bigint, context text, message @extschema@.sequenced_message, payload bytea, cause text, max_attempts integer,
     backoff interval)
@@ -107,12 +107,12 @@ DECLARE
 BEGIN
     IF NOT turn.is_claimed THEN
         RETURN 'ignored';
-    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- it stays as it is
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- only the lease ends
         PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
         RETURN 'retry';
     ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
         payload := NULL;
-    ELSE     -- inbox_fail() has stored it without one
+    ELSE     -- inbox_fail() has stored the message without a payload
         failure.is_tombstone := message.is_tombstone;
     END IF;
     failure.last_error := message.last_error;
@@ -120,9 +120,9 @@ BEGIN
         turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
 END $$;
 
--- Takes the general path of inbox_take(), with its locks, so only a message that could run now can fail. One that has
--- to wait is stored. Returns the result of inbox_record_failure(). delivery.sql and _inbox_fail_claimed() explain the
--- parameters. Expects the declarations to be locked.
+-- Records a failure or postponement. Follows the general path of inbox_take(), with its locks, so only a message that
+-- could run now can fail; one that has to wait is merely stored. Returns the result of inbox_record_failure().
+-- delivery.sql and _inbox_fail_claimed() explain the parameters. Expects the declarations to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, cause text, max_attempts integer, backoff interval)
@@ -134,7 +134,7 @@ DECLARE
     screened    record := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     decision    text;
 BEGIN
-    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing
+    PERFORM @extschema@._inbox_await_standby();     -- 'ignored' may write nothing, so COMMIT would not wait by itself
     IF screened.finding = 'stored' THEN
         RETURN @extschema@._inbox_fail_stored(screened.stored, context, message, payload, cause, max_attempts, backoff);
     ELSIF screened.finding = 'new' THEN
@@ -147,7 +147,7 @@ BEGIN
             declared, @extschema@._inbox_lock_context(declared, context), message, payload, false, cause, max_attempts,
             backoff);
     ELSIF decision = 'duplicate' AND context IS NOT NULL THEN
-        -- If a different message has just won its id, it is invalid now.
+        -- Screen again: if a different message has just claimed the same id, this delivery is now invalid.
         screened := @extschema@._inbox_screen('fail', declared, consumer, context, message, payload, claim_names);
     END IF;
     IF screened.finding IN ('invalid', 'unidentified') THEN

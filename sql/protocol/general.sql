@@ -26,7 +26,7 @@ BEGIN
         THEN
             RETURN 'handed_out';
         END IF;
-    ELSIF screened.finding = 'stored' AND is_paused THEN     -- its lease must not expire during the pause
+    ELSIF screened.finding = 'stored' AND is_paused THEN     -- end the lease, or it would expire in the pause
         turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
         PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
     END IF;

@@ -1,7 +1,7 @@
 -- The commit guard: after inbox_take() has returned true, the transaction cannot commit without inbox_done().
 --
 -- PostgreSQL runs the query of a WITH HOLD cursor at COMMIT, and ours raises an error. inbox_done() closes the cursor,
--- and so does a rollback. It therefore never outlives its transaction, and it writes nothing.
+-- and so does a rollback. The guard therefore never outlives its transaction, and writes nothing.
 --
 -- Each edition has its own _inbox_guard_commit() and inbox_done(). They keep three facts, since each can be lost alone:
 --
@@ -13,7 +13,7 @@
 -- until the transaction ends, whereas ROLLBACK TO releases other locks. Citus would distribute the sequence.
 DO $$
 BEGIN
-    -- Until 0.9.0, it was unlogged. A promotion can leave such a sequence unreadable, even for ALTER and pg_dump.
+    -- Until 0.9.0, the sequence was unlogged, and a promotion could leave it unreadable, even for ALTER and pg_dump.
     IF (SELECT c.relpersistence = 'u' FROM pg_class c WHERE c.oid = to_regclass('@extschema@._inbox_last_take_seq'))
     THEN
         DROP SEQUENCE @extschema@._inbox_last_take_seq;
@@ -33,7 +33,7 @@ BEGIN
             'Turn autocommit off, and do not commit in the handler.';
 END $$;
 
--- Whether a take of this transaction is not done.
+-- Whether this transaction has taken a message, and has not called inbox_done() since.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_guarded() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

@@ -2,9 +2,10 @@
 -- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
 -- with _inbox_ordinary_path() doing only that.
 --
--- extension/src/api/take.rs has the same preconditions. It needs a few more, because it cannot call the claim store.
--- And it can take back a claim without a trace, whereas other transactions still wait for one that SQL has deleted.
--- Once it has tried the claim, this path therefore never starts over: it goes on with the general path's admission.
+-- extension/src/api/take.rs has the same preconditions, and a few more because it cannot call the SQL claim store. The
+-- Rust code can also undo a claim without a trace, whereas other transactions still wait for a claim that SQL has
+-- deleted. After trying the claim, this path therefore never starts over, but goes on with the general path's
+-- admission.
 --
 -- All functions expect the declarations to be locked. delivery.sql explains their parameters.
 
@@ -81,7 +82,8 @@ BEGIN
     IF NOT @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
         RETURN 'duplicate';
     END IF;
-    -- The second look: see _inbox_arrival_claim() and _inbox_confirm_claim().
+    -- Check again, because a line or a record may have appeared before we got the claim. _inbox_arrival_claim() and
+    -- _inbox_confirm_claim() describe the races.
     SELECT (SELECT l.state = 'OPEN' OR l.has_incoming FROM @extschema@._inbox_line l
             WHERE l.name = declared.name AND l.context_id = context) IS TRUE AS has_line,
         EXISTS (SELECT FROM @extschema@.sequenced_message m WHERE m.message_type = type AND m.idempotence_id = key)
@@ -96,7 +98,8 @@ BEGIN
         @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
 END $$;
 
--- Takes a new message that has the next position of a stream, and moves its instance on. Locks that, then the claim.
+-- Takes a new message that has the next position of a stream, and advances that position. Locks the instance, then the
+-- claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
     declared @extschema@.sequence_type, instance bigint, context text, message @extschema@.sequenced_message,
     payload bytea, is_untyped boolean)
@@ -109,7 +112,7 @@ DECLARE
 BEGIN
     PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE;
     IF @extschema@._inbox_insert_stream_claim(type, key, may_be_plain => is_untyped) THEN
-        -- The second look: the transaction that had the lock may have used the position, or stored a message.
+        -- Check again: the previous holder of the lock may have used the position, or stored a message.
         UPDATE @extschema@.sequence_instance i SET next_position = place + 1
         WHERE i.id = instance AND i.next_position = place AND i.processed_ahead = '{}'
           AND (SELECT true FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = instance LIMIT 1) IS NULL
@@ -125,8 +128,8 @@ BEGIN
         @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
 END $$;
 
--- The ordinary path of a message with a context. A new one that is put, has to wait or has release conditions is only
--- spared the screening, which would find nothing. Locks the instance, the claim and the record.
+-- The ordinary path of a message with a context. If a new message is put, has to wait or has release conditions, only
+-- the screening is skipped, which would find nothing. Locks the instance, the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
 RETURNS text
@@ -174,7 +177,7 @@ BEGIN
             RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
         END IF;
     ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
-        -- With a position, it may be another message that has the same id.
+        -- With positions, an apparent duplicate may be a different message with the same id.
         RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
     ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
         AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)

@@ -6,7 +6,8 @@ BEGIN
     RETURN EXISTS (SELECT FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = name);
 END $$;
 
--- Locks only its own row. An unknown name is paused too, because its consumer may be about to start.
+-- Locks only the consumer's row in inbox_paused_consumer. An unknown name is paused too, because its consumer may be
+-- about to start.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_pause(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable
@@ -31,7 +32,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_pause IS
     'inbox_poll() returns nothing and inbox_take() stores new messages until inbox_resume(); false: it was paused';
 
--- Open instances get back the time that they have lost. They are locked sorted by context, as in a batch.
+-- Extends the retention of open instances by the length of the pause. Locks them sorted by context, as a batch does.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_resume(consumer text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable

@@ -2,12 +2,12 @@
 -- decides who runs a message. A context is leased as long as its head is. All functions expect the declarations to be
 -- locked.
 
--- Returns each head with up to this many messages that can run after it: the other READY ones of its context, or else
--- the waiting ones that are next. Expects the instances to be locked.
+-- Returns a run for each head: the head and up to at_most successors. These are the other READY messages of its
+-- context, or else the WAITING messages that are next. Expects the instances to be locked.
 --
---     messages    the ids of their records, run after run
---     sizes       the bytes of each
---     are_ready   whether each is READY
+--     messages    the record ids, run after run
+--     sizes       the size of each message, in bytes
+--     are_ready   whether each message is READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_runs(
     declared @extschema@.sequence_type, heads bigint[], at_most integer,
     OUT messages bigint[], OUT sizes bigint[], OUT are_ready boolean[])
@@ -42,18 +42,18 @@ BEGIN
             WHERE o.sequence_instance_id = h.instance AND o.state = 'READY' AND o.id <> h.id LIMIT at_most) AS r
         WHERE r.is_blocked IS NOT TRUE
         UNION ALL
-        -- The WAITING messages. Those that follow the head without a gap have its position in the column after.
+        -- The WAITING messages. For those that follow the head without a gap, `after` equals the head's position.
         SELECT w.id, w.size, false FROM (
             SELECT o.id, @extschema@._inbox_size(o.payload, o.message_key, o.headers) AS size,
                 o.position, o.position - row_number() OVER (ORDER BY o.position ROWS CURRENT ROW) AS after
             FROM @extschema@.sequenced_message o
             WHERE o.sequence_instance_id = h.instance AND o.state = 'WAITING' AND o.position > 0 AND NOT o.leased_alone
-            -- The window does not order them: a plan for an arrival line, as Citus makes one, leaves it out.
+            -- Do not rely on the window's order: a plan made for an arrival line, as with Citus, omits the window.
             ORDER BY o.position LIMIT at_most) AS w
         -- The places of an arrival line may have gaps.
         WHERE (w.after = h.position OR declared.ordering = 'arrival')
-          -- The head must release them. It does not if it was forced, if a failure holds the line back, or if another
-          -- message is READY.
+          -- Processing the head must release these messages, which it does not if it was forced, if a failure holds the
+          -- line back, or if another message is READY.
           AND (
             SELECT coalesce(
                     l.next_position = h.position,
@@ -63,9 +63,9 @@ BEGIN
             FROM @extschema@._inbox_line l WHERE l.id = h.instance)) AS m;
 END $$;
 
--- Leases up to this many messages with up to 16 MiB, but at least one, and no suspect. The first round takes few
--- contexts with long runs: that is cheaper for each message, and leaves the other contexts to other pollers. The second
--- one fills up with as many contexts as it takes. Locks their instances and heads.
+-- Leases up to at_most messages that are not suspects, within 16 MiB; the first message may exceed that. Round 1 takes
+-- long runs from few contexts, which is cheaper per message and leaves the other contexts to other pollers. Round 2
+-- fills the remainder from as many contexts as needed. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_runs(
     declared @extschema@.sequence_type, name text, types text[], contexts text[], at_most integer,
     max_per_context integer, lease interval)
@@ -109,7 +109,7 @@ BEGIN
     RETURN leased;
 END $$;
 
--- Leases one suspect, or else up to this many other messages. Locks their instances and heads.
+-- Leases one suspect (see suspects.sql), or else up to at_most other messages. Locks their instances and heads.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease(
     declared @extschema@.sequence_type, name text, contexts text[], at_most integer, max_per_context integer,
     lease interval, max_attempts integer, backoff interval)

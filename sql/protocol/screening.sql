@@ -3,12 +3,12 @@
 
 -- Finds the record that a consumer already has of a message.
 --
---     has_payload   whether the delivery brings one. If so, a failure that inbox_fail() has stored without a payload
---                   is not found, because the resend must take its place
+--     has_payload   whether the delivery has a payload. If so, a failure that inbox_fail() has stored without one is
+--                   ignored, because the resend must take its place
 --     stored        the id of the record, or NULL
---     claim_name    the name under which it was found
---     is_dead       whether it is a dead letter
---     yields        whether a valid delivery replaces it. That is so for a dead letter that was invalid, or was
+--     claim_name    the name under which the record was found
+--     is_dead       whether the record is a dead letter
+--     yields        whether a valid delivery replaces the record. True for a dead letter that was invalid, or was
 --                   rejected for its position or type, unless an operator has tried to run it since
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stored_copy(
     consumer text, claim_names text[], key text, has_payload boolean,
@@ -73,10 +73,11 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns true if a message turns out to be a duplicate before it is claimed. Otherwise, its claim still can. Raises an
--- error for a new message without a payload. Takes the gate, and without a payload, claims.
+-- Returns true if a message is known to be a duplicate before it is claimed. After false, the claim can still reveal a
+-- duplicate. Raises an error for a new message without a payload. Takes the gate, and also claims if there is no
+-- payload.
 --
---     is_declared   whether its sequence has its type. True without a context
+--     is_declared   whether the sequence declares the message's type. True without a context
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     has_payload boolean, claim_names text[], is_declared boolean)
@@ -86,8 +87,8 @@ DECLARE
     key         text := message.idempotence_id;
     is_valid    boolean := @extschema@._inbox_is_valid_key(message.message_type, key) IS TRUE
         AND (context IS NULL OR @extschema@._inbox_is_valid_key(message.message_type, context));
-    -- A duplicate must neither create an instance nor be refused for its type. A take with arrival ordering creates
-    -- none, so it goes on to the claim.
+    -- Look for an existing claim first, because a duplicate must neither create an instance nor be refused for its
+    -- type. A take of a declared type with arrival ordering risks neither, and skips the lookup.
     looks_first boolean := context IS NOT NULL
         AND NOT (is_declared AND intent = 'take' AND declared.ordering = 'arrival');
 BEGIN
@@ -152,16 +153,16 @@ BEGIN
     END IF;
 END $$;
 
--- Screens a delivery. A wrong configuration always raises an error. An invalid message does so too, unless it is known
--- already or the intent is 'fail'. Takes the gate.
+-- Looks a delivery up, and validates it. A wrong configuration always raises an error. So does an invalid message,
+-- unless it is already known or the intent is 'fail'. Takes the gate.
 --
---     finding   'new'            it can be admitted. Its claim may still show that it is a duplicate
+--     finding   'new'            the message can be admitted. Its claim may still show that it is a duplicate
 --               'duplicate'      it has a claim, and no record
 --               'stored'         its record decides what happens
 --               'invalid'        its type, position or size is wrong
---               'unidentified'   the same for its id or context, so that it cannot be stored under them
---     stored    the id of that record
---     problem   the message of the error, for the last two findings
+--               'unidentified'   its id or context is wrong, so it cannot be stored under them
+--     stored    the id of the message's record, if it has one
+--     problem   the error text, for 'invalid' and 'unidentified'
 CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
     intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[], OUT finding text, OUT stored bigint, OUT problem text)
@@ -175,7 +176,7 @@ DECLARE
     is_duplicate boolean;
     substitute   text;
 BEGIN
-    IF is_bound THEN     -- otherwise, a record with this id is of another message
+    IF is_bound THEN     -- otherwise, any record with this id belongs to a message of another type
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
         -- Without a payload, the caller can only mean the stored message.
         reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
@@ -207,7 +208,7 @@ BEGIN
         IF NOT is_duplicate AND context IS NOT NULL THEN
             PERFORM @extschema@._inbox_check_fit(declared, message, is_declared);
         END IF;
-        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- a take may run a larger message
+        IF NOT is_duplicate AND (intent = 'fail' OR stored IS NOT NULL) THEN     -- only storing has a size limit
             PERFORM @extschema@._inbox_check_content(payload, message.message_key, message.headers);
         END IF;
         finding := CASE WHEN is_duplicate THEN 'duplicate' ELSE 'new' END;

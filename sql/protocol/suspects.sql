@@ -1,5 +1,5 @@
 -- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
--- lease expires too, it has failed.
+-- second lease expires too, the message counts as failed.
 --
 -- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
 -- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
@@ -13,9 +13,10 @@
 --
 -- All functions expect the declarations to be locked.
 
--- Locks the oldest suspect, or returns none. On its way, it records up to 100 crashes.
+-- Locks the oldest suspect and returns its id, or NULL. A suspect whose lease has expired again is recorded as a crash
+-- and passed over, up to 100 times per call.
 --
---     since   when the oldest lease has expired
+--     since   the expiry time of the oldest lease, where the search starts
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_suspect(
     declared @extschema@.sequence_type, consumer text, types text[], contexts text[], max_attempts integer,
     backoff interval, since timestamptz)
@@ -53,12 +54,12 @@ BEGIN
         WHERE m.id = suspect AND now BETWEEN m.yields_since AND coalesce(m.yields_until, 'infinity'));
 END $$;
 
--- Notes that a poll has returned other messages instead of a suspect. The first such poll shows for how long the
--- previous suspect has held them up. They get as much time, up to a lease. After a fast suspect, they still get a
--- hundredth of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be
--- locked.
+-- Notes that a poll has returned other messages instead of a suspect. The first such poll sets yields_until: the other
+-- messages get as much time as the previous suspect has held them up, at most one lease. They get at least a hundredth
+-- of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be locked.
 --
---     has_more   whether the poll was full. A short one ends the wait: under steady traffic, hardly any is empty
+--     has_more   whether the poll was full. Any shorter poll ends the yielding, because an empty one is rare under
+--                steady traffic
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_yield(suspect bigint, lease interval, has_more boolean) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -74,8 +75,9 @@ BEGIN
     END IF;
 END $$;
 
--- Leases a suspect, and makes the next ones yield, and itself if it comes back. One next suspect would not do, because
--- concurrent polls each lock another one. Expects the suspect to be locked, and locks the others with their instances.
+-- Leases a suspect. Marks it and the next suspects to yield when a poll next finds them. Marking just one successor
+-- would not do, because concurrent polls each lock a different suspect. Expects the suspect to be locked, and locks the
+-- others with their instances.
 --
 --     since   as in _inbox_lock_suspect()
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lease_suspect(

@@ -1,13 +1,13 @@
 -- inbox_take() and inbox_put(). poll.sql redelivers what they store.
 
--- Every decision of a take or put passes here, also those of a batch. Counts it as inbox_claim() and inbox_receive()
--- do, and makes the COMMIT of a duplicate wait for the standby. Returns the decision.
+-- Counts a decision as inbox_claim() and inbox_receive() do, and makes the COMMIT of a duplicate wait for the standby.
+-- Every decision of a take or put passes here, also in a batch. Returns the decision.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_answer(
     is_plain boolean, type text, decision text, messages bigint DEFAULT 1)
 RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-    ignored text;     -- PERFORM would be a statement for the executor
+    ignored text;     -- an assignment is cheaper than PERFORM, which starts the executor
 BEGIN
     IF decision = 'duplicate' THEN
         ignored := @extschema@._inbox_await_standby();
@@ -33,14 +33,14 @@ BEGIN
     IF decision = 'undecided' THEN
         decision := @extschema@._inbox_general_path(intent, declared, consumer, context, message, payload);
     END IF;
-    IF decision = 'handed_out' THEN     -- its decision was counted when it was stored
+    IF decision = 'handed_out' THEN     -- the message was already counted when it was stored
         RETURN true;
     END IF;
     decision := @extschema@._inbox_answer(context IS NULL, message.message_type, decision);
     RETURN CASE intent WHEN 'take' THEN decision = 'process' ELSE decision <> 'duplicate' END;
 END $$;
 
--- inbox_take() without its defaults. The library calls this for all that it does not do itself.
+-- inbox_take() without its defaults. The library falls back to this function when its fast path does not apply.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_message(
     consumer text, id text, context text, payload bytea, type text, "position" bigint, message_key bytea,
     headers jsonb, payload_text text)

@@ -32,9 +32,9 @@ static CLAIM_BATCH: Statement = Statement::new(
     &[TEXTOID, TEXTARRAYOID],
 );
 
-/// For whom a message is claimed.
+/// Who owns a claim: a plain consumer, or a sequence instance. The instance id is `None` if the caller has passed NULL.
 #[derive(Clone, Copy)]
-pub enum For {
+pub enum ClaimOwner {
     Consumer,
     Instance(Option<i64>),
 }
@@ -75,7 +75,7 @@ fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<&Array<&str>>) -> Fas
     Ok(ids.iter().map(|id| claimed.remove(*id)).collect())
 }
 
-impl For {
+impl ClaimOwner {
     fn claim(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
         // The fast path of a plain consumer counts its wait itself.
         let _wait = Wait::begin_if(Kind::Sequence, name.unwrap_or_default(), || {
@@ -108,7 +108,8 @@ impl For {
         is_claimed
     }
 
-    /// Runs `claim` unless it has to wait for another transaction, or returns `None`. Counts the answer.
+    /// Runs `claim`, and counts and returns the answer: `in_flight` if `claim` returns `None` or has to wait for a
+    /// lock.
     pub fn without_waiting(
         self,
         db: &Db,
@@ -136,7 +137,7 @@ impl For {
         valid_key(name, id).and_then(look_up).unwrap_or(false)
     }
 
-    /// Every result of a claim passes here. Counts it, and makes the COMMIT of a duplicate wait for the standby.
+    /// Counts a result, and makes the COMMIT of a duplicate wait for the standby. Every result of a claim passes here.
     fn answer(self, name: Option<&str>, counter: Counter, number: usize) {
         if matches!(counter, Counter::Duplicate) && number > 0 {
             await_standby();
@@ -149,12 +150,18 @@ impl For {
     }
 }
 
-fn claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> bool {
+fn claim(call: Call<'_>, owner: ClaimOwner, name: Option<&str>, id: Option<&str>) -> bool {
     owner.counted(name, owner.claim(&Db::of(call), name, id))
 }
 
-/// Another transaction can still claim the message after the look at its claim. Then the lock timeout ends the wait.
-fn try_claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> &'static str {
+/// Claims without waiting. If another transaction claims the message just after `is_in_flight`, the lock timeout ends
+/// the wait.
+fn try_claim(
+    call: Call<'_>,
+    owner: ClaimOwner,
+    name: Option<&str>,
+    id: Option<&str>,
+) -> &'static str {
     let db = Db::of(call);
     owner.without_waiting(&db, name, || {
         (!owner.is_in_flight(&db, name, id)).then(|| owner.claim(&db, name, id))
@@ -173,15 +180,15 @@ pub fn claim_batch_in_sql<'a>(
 /// Counts the results of a batch, and returns them.
 pub fn counted_batch(consumer: Option<&str>, results: Vec<bool>) -> Vec<bool> {
     let claimed = results.iter().filter(|is_claimed| **is_claimed).count();
-    For::Consumer.answer(consumer, Counter::Claimed, claimed);
-    For::Consumer.answer(consumer, Counter::Duplicate, results.len() - claimed);
+    ClaimOwner::Consumer.answer(consumer, Counter::Claimed, claimed);
+    ClaimOwner::Consumer.answer(consumer, Counter::Duplicate, results.len() - claimed);
     results
 }
 
 /// `inbox_claim(consumer, message_id)`
 #[pg_extern(sql = false)]
 fn inbox_claim_plain_5(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> bool {
-    claim(call, For::Consumer, consumer, id)
+    claim(call, ClaimOwner::Consumer, consumer, id)
 }
 
 /// `inbox_claim(message_type, idempotence_id, sequence_instance_id)`
@@ -192,7 +199,7 @@ fn inbox_claim_sequenced_5(
     instance: Option<i64>,
     call: Call<'_>,
 ) -> bool {
-    claim(call, For::Instance(instance), message_type, id)
+    claim(call, ClaimOwner::Instance(instance), message_type, id)
 }
 
 /// `inbox_try_claim(consumer, message_id)`
@@ -202,7 +209,7 @@ fn inbox_try_claim_plain_5(
     id: Option<&str>,
     call: Call<'_>,
 ) -> &'static str {
-    try_claim(call, For::Consumer, consumer, id)
+    try_claim(call, ClaimOwner::Consumer, consumer, id)
 }
 
 /// `inbox_try_claim(message_type, idempotence_id, sequence_instance_id)`
@@ -213,7 +220,7 @@ fn inbox_try_claim_sequenced_5(
     instance: Option<i64>,
     call: Call<'_>,
 ) -> &'static str {
-    try_claim(call, For::Instance(instance), message_type, id)
+    try_claim(call, ClaimOwner::Instance(instance), message_type, id)
 }
 
 /// `inbox_claim_batch(consumer, message_ids)`

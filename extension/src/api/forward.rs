@@ -1,8 +1,9 @@
-//! Functions that may pass their call on to the SQL function with all the rules, without a statement and without decoding the arguments.
+//! Exports functions that try a fast path, and otherwise call their SQL implementation directly: without a statement,
+//! and without decoding the arguments.
 //!
-//! An error of the SQL function must reach the client whole, but one that passes through Rust loses its context and its constraint.
-//! So it jumps over the Rust frames, and these must own nothing. That is why only this module has such frames: the fast path has
-//! returned before SQL begins.
+//! An error of the SQL function must reach the client whole, but one that Rust catches loses its context and its
+//! constraint name. The error therefore longjmps over the Rust frames, which must own nothing. Only this module has
+//! such frames, because the fast path has returned before SQL begins.
 
 use std::ffi::CStr;
 use std::ptr;
@@ -67,7 +68,7 @@ pub unsafe fn answer(
     }
 }
 
-/// Returns a call of the function of this name, with the same arguments. Looks the function up once for each statement.
+/// Returns a call of the function `name`, with the arguments of `call`. Looks the function up once for each statement.
 ///
 /// # Safety
 /// The call is valid.
@@ -97,7 +98,7 @@ unsafe fn copy_call(call: FunctionCallInfo, name: &CStr) -> FunctionCallInfo {
     }
 }
 
-/// Returns the function of this name that has the schema and the arguments of another one, or an invalid oid.
+/// Returns the function `name` that has the same schema and argument types as `function`, or an invalid oid.
 fn sibling(function: pg_sys::Oid, name: &CStr) -> pg_sys::Oid {
     let (mut types, mut count) = (ptr::null_mut(), 0);
     // SAFETY: looks into the system cache. `types` gets `count` elements.

@@ -17,7 +17,7 @@ static RAISE_NOT_DONE: Statement = Statement::with_hold("SELECT {s}_inbox_raise_
 /// Whether this transaction has called `inbox_take`, even in a subtransaction that was rolled back.
 static HAS_CALLED_TAKE: AtomicBool = AtomicBool::new(false);
 
-/// Subscribes to the ends of transactions.
+/// Registers the callback that resets [`HAS_CALLED_TAKE`] when a transaction ends.
 pub fn register() {
     unsafe extern "C-unwind" fn forget(_: pg_sys::XactEvent::Type, _: *mut c_void) {
         HAS_CALLED_TAKE.store(false, Ordering::Relaxed);
@@ -50,7 +50,8 @@ fn set_state(state: &CStr) {
 
 /// Makes COMMIT fail until `inbox_done` is called.
 pub fn guard_commit(db: &Db) {
-    // DECLARE refuses this, too: at COMMIT, the query would run with the privileges of whoever has started the operation.
+    // DECLARE refuses a WITH HOLD cursor in a security-restricted operation, too: at COMMIT, its query would run with
+    // the privileges of whoever has started the operation.
     // SAFETY: reads the state of this backend.
     if unsafe { pg_sys::InSecurityRestrictedOperation() } {
         raise(

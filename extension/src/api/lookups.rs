@@ -1,4 +1,4 @@
-//! Steps of the SQL functions. The statements are for tables with an unexpected shape.
+//! Fast lookups that the SQL functions call. The statements here are the fallback for a table that a DBA has altered.
 
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 use pgrx::prelude::*;
@@ -70,7 +70,7 @@ fn inbox_may_be_complete_3(instance: i64, sequence: &str, call: Call<'_>) -> boo
     look_up().unwrap_or(true)
 }
 
-/// `_inbox_fast_find(ring_name, keys)`. SQL knows what to do with an older snapshot.
+/// `_inbox_fast_find(ring_name, keys)`. `None` leaves the search to SQL, as always above READ COMMITTED.
 #[pg_extern(sql = false)]
 fn inbox_fast_find_5(name: &str, ids: Array<&str>, call: Call<'_>) -> Option<Vec<String>> {
     let ids: Option<Vec<_>> = ids.iter().collect();

@@ -18,7 +18,7 @@ use crate::counters::NAME_BYTES;
 /// The longest message id, in bytes. `_inbox_check_key()` has the same limit.
 const ID_BYTES: usize = 1024;
 
-/// SQL raises the errors for all other keys.
+/// Returns the name and id if both are valid. An invalid key is left to SQL, which raises the error.
 fn valid_key<'a>(name: Option<&'a str>, id: Option<&'a str>) -> Fast<(&'a str, &'a str)> {
     let (name, id) = name.zip(id).ok_or(UseSql)?;
     require((1..=NAME_BYTES).contains(&name.len()) && !is_reserved(name))?;
@@ -26,7 +26,7 @@ fn valid_key<'a>(name: Option<&'a str>, id: Option<&'a str>) -> Fast<(&'a str, &
     Ok((name, id))
 }
 
-/// Returns the key if compiled code may claim it. Only SQL knows what to do with an older snapshot.
+/// Like [`valid_key`], but also requires READ COMMITTED: only SQL handles claims that an older snapshot cannot see.
 fn simple_key<'a>(name: Option<&'a str>, id: Option<&'a str>) -> Fast<(&'a str, &'a str)> {
     require(!keeps_snapshot())?;
     valid_key(name, id)

@@ -15,9 +15,9 @@ use crate::ordering::declared::Declaration;
 use crate::ordering::{Inbox, Message};
 use crate::statistics::{self, Counter, Kind};
 
-/// A message is claimed, and its handler must run.
+/// A message that is now claimed, and whose handler must run.
 struct Admitted {
-    /// With arrival ordering, it needs none.
+    /// The locked instance. `None` with arrival ordering, which needs no instance.
     instance: Option<i64>,
     /// Whether the instance has a READY message.
     released: bool,
@@ -42,7 +42,7 @@ unsafe fn receive(call: Call<'_>) -> Fast<pg_sys::Datum> {
     let db = Db::of(call);
     let admitted =
         in_order(&db, texts, position).inspect_err(|_| waits::begin_for_receive(&db, texts))?;
-    // The end of the connection to SPI frees its memory, so the result is built after that.
+    // Disconnecting from SPI frees what was allocated while connected, so build the result afterwards.
     drop(db);
     // SAFETY: see above.
     Ok(unsafe { result_row(arguments, &admitted) })

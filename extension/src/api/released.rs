@@ -5,7 +5,7 @@
 use pgrx::PgSqlErrorCode;
 use pgrx::prelude::*;
 
-use super::claims::{For, claim_batch_in_sql, counted_batch};
+use super::claims::{ClaimOwner, claim_batch_in_sql, counted_batch};
 use super::forward::forwarding_function;
 use crate::base::call::Call;
 use crate::base::report::raise;
@@ -15,18 +15,24 @@ use crate::claims::store::check_unique_keys;
 use crate::ordering::instances::Instances;
 use crate::statistics::inbox_count_6;
 
-/// The SQL of 0.3.0 and 0.4.0 would grant every claim in a table without its unique key.
+/// Opens the database after checking the claim tables: without a unique key, the SQL of 0.3.0 and 0.4.0 would grant
+/// every claim.
 fn checked(call: Call<'_>) -> Db {
     let db = Db::of(call);
     check_unique_keys(&db);
     db
 }
 
-fn claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> bool {
+fn claim(call: Call<'_>, owner: ClaimOwner, name: Option<&str>, id: Option<&str>) -> bool {
     owner.counted(name, owner.claim_in_sql(&checked(call), name, id))
 }
 
-fn try_claim(call: Call<'_>, owner: For, name: Option<&str>, id: Option<&str>) -> &'static str {
+fn try_claim(
+    call: Call<'_>,
+    owner: ClaimOwner,
+    name: Option<&str>,
+    id: Option<&str>,
+) -> &'static str {
     let db = checked(call);
     owner.without_waiting(&db, name, || Some(owner.claim_in_sql(&db, name, id)))
 }
@@ -39,7 +45,8 @@ fn receive(call: Call<'_>) -> Fast<pg_sys::Datum> {
 forwarding_function!("inbox_receive_4_wrapper", receive, c"_inbox_receive");
 forwarding_function!("inbox_receive_5_wrapper", receive, c"_inbox_receive");
 
-/// `_inbox_receive_in_order(type, key, context, place)`. After NULL, its caller does the work, and relies on the lock.
+/// `_inbox_receive_in_order(type, key, context, place)`. Always returns NULL, so the SQL caller does the work. That
+/// caller relies on this function to lock the declarations.
 #[pg_extern(sql = false)]
 fn inbox_receive_in_order_3(call: Call<'_>) -> Option<i64> {
     let _ = Instances::lock_declarations(&checked(call));
@@ -51,12 +58,12 @@ macro_rules! plain_claims {
     ($claim:ident, $try_claim:ident, $claim_batch:ident) => {
         #[pg_extern(sql = false)]
         fn $claim(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> bool {
-            claim(call, For::Consumer, consumer, id)
+            claim(call, ClaimOwner::Consumer, consumer, id)
         }
 
         #[pg_extern(sql = false)]
         fn $try_claim(consumer: Option<&str>, id: Option<&str>, call: Call<'_>) -> &'static str {
-            try_claim(call, For::Consumer, consumer, id)
+            try_claim(call, ClaimOwner::Consumer, consumer, id)
         }
 
         #[pg_extern(sql = false)]
@@ -88,7 +95,7 @@ fn inbox_claim_sequenced_3(
     instance: Option<i64>,
     call: Call<'_>,
 ) -> bool {
-    claim(call, For::Instance(instance), message_type, id)
+    claim(call, ClaimOwner::Instance(instance), message_type, id)
 }
 
 #[pg_extern(sql = false)]
@@ -98,7 +105,7 @@ fn inbox_try_claim_sequenced_3(
     instance: Option<i64>,
     call: Call<'_>,
 ) -> &'static str {
-    try_claim(call, For::Instance(instance), message_type, id)
+    try_claim(call, ClaimOwner::Instance(instance), message_type, id)
 }
 
 /// `_inbox_count(kind, name, event)`
@@ -113,7 +120,8 @@ fn inbox_count_many_5(kind: &str, name: &str, event: &str, number: i64) {
     inbox_count_6(kind, name, event, number);
 }
 
-/// The rules of 0.1.0 and 0.2.0 are in SQL now. A call raises an error, and the broker redelivers the message.
+/// Exports the symbols of 0.1.0 and 0.2.0, whose rules have since moved from the library to SQL. A call raises an
+/// error, and the broker redelivers the message.
 macro_rules! outdated {
     ($($name:ident)*) => {
         $(

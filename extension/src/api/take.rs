@@ -20,7 +20,7 @@ use crate::ordering::records::Records;
 use crate::ordering::{Inbox, Message};
 use crate::statistics::{self, Counter, Kind};
 
-/// How the id begins under which SQL stores an invalid message.
+/// The prefix of the ids that SQL generates for invalid messages whose own id is unusable.
 const SUBSTITUTE_ID: &str = "invalid:";
 
 /// The arguments of `inbox_take` that matter for a message that need not be stored.
@@ -42,7 +42,8 @@ enum Payload {
 }
 
 impl Payload {
-    /// Only reads a value that has the length of the default, `omitted`. A large one would have to be decompressed.
+    /// Classifies a payload argument. Reads the value only if it is as long as the default, `omitted`, because a large
+    /// value would have to be decompressed.
     ///
     /// # Safety
     /// The call has this argument, and it is a text or a bytea.
@@ -103,7 +104,8 @@ unsafe fn take(call: Call<'_>) -> Fast<pg_sys::Datum> {
 }
 
 impl Delivery<'_> {
-    /// A stored message needs no payload, but SQL compares two. At another position, it may be another message.
+    /// Takes a stored message that is the head of its line, which needs no payload. Falls back to SQL if two payloads
+    /// must be compared, or if the stored position differs, since a different message may be reusing the id.
     fn take_head(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;
         let (_, context) = valid_key(self.consumer, self.context)?;
@@ -156,7 +158,7 @@ impl Delivery<'_> {
         Ok(())
     }
 
-    /// Whether the caller has passed one payload, which may be NULL. SQL compares two.
+    /// Whether the caller has passed one payload, which may be NULL. Two payloads are left to SQL, which compares them.
     fn has_one_payload(&self) -> bool {
         self.payloads != [Payload::Omitted; 2] && self.payloads != [Payload::Given; 2]
     }

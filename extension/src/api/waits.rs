@@ -1,4 +1,5 @@
-//! Counts the waits of calls that SQL carries out. Each function looks at the messages just before SQL does.
+//! Counts waits for `inbox_stat` when SQL does the work. Just before SQL runs, these functions check which of its
+//! messages another transaction holds.
 
 use std::collections::BTreeMap;
 
@@ -16,14 +17,15 @@ use crate::statistics::{self, Kind, Wait};
 /// The consumer or type of a message, its id, and its context.
 type Texts<'a> = [Option<&'a str>; 3];
 
-/// Runs `look` if this session counts. If a table has an unexpected shape, nothing is counted.
+/// Runs `look` if statistics are on. If a table has an unexpected shape, nothing is counted.
 fn if_counting(db: &Db, look: impl FnOnce(&Inbox<'_>) -> Fast<()>) {
     if statistics::is_on() {
         let _ = Inbox::open(db).and_then(|inbox| look(&inbox));
     }
 }
 
-/// Begins one wait for each name. SQL raises the error for an invalid key.
+/// Starts timing one wait for each consumer or type with blocked messages. Skips invalid keys, for which SQL raises the
+/// error.
 fn begin<'a>(forecast: &Forecast<'_>, messages: impl IntoIterator<Item = Texts<'a>>) {
     let mut waiting = BTreeMap::new();
     for [name, id, context] in messages {

@@ -14,7 +14,7 @@ pub struct Call<'a>(FunctionCallInfo, PhantomData<&'a FunctionCallInfoBaseData>)
 
 impl Call<'_> {
     /// # Safety
-    /// Postgres has passed this to a function of the library, and the result does not outlive that function.
+    /// Postgres has passed `call` to a function of the library, and the result does not outlive that function.
     pub unsafe fn new(call: FunctionCallInfo) -> Self {
         Self(call, PhantomData)
     }
@@ -30,7 +30,7 @@ impl Call<'_> {
     }
 }
 
-// SAFETY: it is passed in the same way as the pointer in it.
+// SAFETY: a `Call` is passed in the same way as the `FunctionCallInfo` that it wraps.
 unsafe impl<'a> ArgAbi<'a> for Call<'a> {
     unsafe fn unbox_arg_unchecked(argument: Arg<'_, 'a>) -> Self {
         // SAFETY: pgrx passes the running call, and its lifetime.
@@ -42,7 +42,7 @@ unsafe impl<'a> ArgAbi<'a> for Call<'a> {
     }
 }
 
-// SAFETY: like the pointer in it, it is no argument in SQL.
+// SAFETY: like the `FunctionCallInfo` that it wraps, a `Call` is not an argument in SQL.
 unsafe impl SqlTranslatable for Call<'_> {
     const TYPE_IDENT: &'static str = FunctionCallInfoBaseData::TYPE_IDENT;
     const TYPE_ORIGIN: TypeOrigin = FunctionCallInfoBaseData::TYPE_ORIGIN;

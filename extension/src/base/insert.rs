@@ -47,15 +47,16 @@ impl Inserter {
         }
     }
 
-    /// Inserts a row that has these values in the first columns, and NULL in the others. Returns false if another row may have the
-    /// same key, or if `is_wanted` says so. That leaves a dead row, so look for the key first. Foreign keys are not checked.
+    /// Inserts a row that has these values in the first columns, and NULL in the others. Returns false if another row
+    /// may have the same key, or if `is_wanted` returns false. A refused insert leaves a dead row, so look for the key
+    /// first. Foreign keys are not checked.
     ///
     /// Nobody else can insert the key while `is_wanted` runs. If it returns false, nobody has to wait for this transaction.
     pub fn insert(&self, key: [&str; 2], others: &[Value], is_wanted: impl Fn() -> bool) -> bool {
         let values = key.map(value).into_iter().chain(others.iter().copied());
         self.check(values.clone());
-        // SAFETY: the values fit the columns. As soon as the row has an entry in the index, others who want the key
-        // wait for the token. If another row was faster, this one is deleted before that.
+        // SAFETY: the values fit the columns. Once the row is in the index, other inserters of the key wait for the
+        // speculative token. If the row conflicts, it is deleted before the token is released.
         unsafe {
             pg_sys::ExecStoreAllNullTuple(self.row);
             for (column, value) in values.enumerate() {

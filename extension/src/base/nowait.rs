@@ -32,7 +32,8 @@ pub fn with_lock_timeout<T>(timeout: Duration, work: impl FnOnce() -> Option<T>)
         PgTryBuilder::new(AssertUnwindSafe(move || {
             let result = with_setting(c"lock_timeout", &millis, || {
                 let result = { work }.0();
-                // A timeout that is over just as the lock arrives is only reported at the next check. It must not come after this block.
+                // If the timeout fires just as the lock is granted, Postgres reports it at the next interrupt check.
+                // Check now, while the error can still be caught.
                 check_for_interrupts!();
                 result
             });

@@ -1,7 +1,7 @@
 //! Looks up keys in indexes, in a fraction of a statement's time.
 //!
-//! It can also find rows that other transactions have not committed yet. SQL can only wait for them.
-//! So `inbox_try_claim` needs this.
+//! A lookup can also find rows that other transactions have not committed yet, which `inbox_try_claim` needs. SQL can
+//! only wait for such rows.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -28,12 +28,12 @@ pub enum Key<'a> {
     Bytes(&'a [u8]),
 }
 
-/// A table with the expected shape, opened for lookups. An index is named by its place in the shape.
+/// A table with the expected shape, opened for lookups. An `index` argument is a subscript into the shape's `indexes`.
 pub struct Table {
     pub(super) table: pg_sys::Relation,
     pub(super) layout: Rc<Layout>,
-    /// Many tables are empty most of the time, so the first scan opens an index. A transaction has 16 fast locks, and needs slower ones for
-    /// more relations.
+    /// Each index is opened by its first scan. Many tables are usually empty and need no scan, which saves locks: a
+    /// transaction has 16 fast-path locks, and further ones are slower.
     indexes: [OnceCell<pg_sys::Relation>; 2],
     /// The lock that is released when the table is closed.
     release: pg_sys::LOCKMODE,
@@ -53,7 +53,7 @@ impl Table {
         Self::lock(db, shape, pg_sys::AccessShareLock)
     }
 
-    /// Does the same with this lock on the table.
+    /// Like [`Self::open`], with the given lock mode.
     pub fn lock(db: &Db, shape: &'static Shape, mode: u32) -> Fast<Self> {
         let lock = |table| {
             // SAFETY: waiting for the lock obeys the timeouts of the caller.
@@ -81,7 +81,7 @@ impl Table {
     }
 
     fn index(&self, index: usize) -> pg_sys::Relation {
-        // SAFETY: dropping an index waits for the lock of its table. Drop closes it.
+        // SAFETY: DROP INDEX would wait for our lock on the table. `Drop` closes the index.
         let open = || unsafe { pg_sys::index_open(self.layout.indexes[index], LOCK) };
         *self.indexes[index].get_or_init(open)
     }
@@ -137,7 +137,8 @@ impl Table {
         }
     }
 
-    /// Reads a row of a block, counted from 1, without the index. Returns `None` if there is none. The table does not grow any more.
+    /// Reads a row by its block and offset (from 1), without the index. Returns `None` if there is no such row. Only
+    /// for tables that no longer grow.
     pub fn read_block<T>(
         &self,
         block: pg_sys::BlockNumber,
@@ -161,7 +162,8 @@ impl Table {
         }
     }
 
-    /// A SERIALIZABLE transaction must scan an empty table too, so that Postgres knows what it has read.
+    /// Whether a scan can be skipped. A SERIALIZABLE transaction must scan an empty table too, so that Postgres knows
+    /// what it has read.
     fn is_empty(&self) -> bool {
         !keeps_snapshot() && self.blocks() == 0
     }
@@ -172,7 +174,7 @@ impl Table {
         unsafe { pg_sys::RelationGetNumberOfBlocksInFork(self.table, MAIN) }
     }
 
-    /// Returns the number of blocks of a table that does not grow any more. Asks the operating system only if the table may be new.
+    /// Returns the number of blocks of a table that no longer grows. The count is cached until any relation changes.
     pub fn final_blocks(&self) -> pg_sys::BlockNumber {
         BLOCKS.with_borrow_mut(|(counted_at, blocks)| {
             let changes = relation_changes();
@@ -277,7 +279,8 @@ impl Table {
 }
 
 thread_local! {
-    /// The number of blocks of some tables, and [`relation_changes`] when they were counted.
+    /// The cache of [`Table::final_blocks`]: the value of [`relation_changes`] for which it is valid, and each table's
+    /// count.
     static BLOCKS: RefCell<(u64, HashMap<pg_sys::Oid, pg_sys::BlockNumber>)> = RefCell::default();
 }
 
@@ -294,9 +297,9 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        // After an error, Postgres releases it.
+        // After an error, Postgres releases the snapshot.
         if !std::thread::panicking() {
-            // SAFETY: it was registered with the current resource owner.
+            // SAFETY: the snapshot was registered with the current resource owner.
             unsafe { pg_sys::UnregisterSnapshot(self.0) };
         }
     }
@@ -316,10 +319,12 @@ impl Row<'_> {
         unsafe { T::from_datum(value, false) }
     }
 
-    /// Shows a `bytea` to `read`. Unlike [`Self::get`], it frees what it has fetched from TOAST, which a batch would pile up.
+    /// Passes a `bytea` column to `read`. Unlike [`Self::get`], frees the detoasted copy, since copies would pile up in
+    /// a batch.
     pub fn read_bytes<T>(&self, name: &CStr, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let stored = self.datum(name, pg_sys::BYTEAOID)?.cast_mut_ptr();
-        // SAFETY: the value is a varlena. Another pointer than `stored` is a copy of ours, and `read` cannot keep its bytes.
+        // SAFETY: the value is a varlena. If `whole` differs from `stored`, it is our own copy, and `read` cannot keep
+        // its bytes.
         unsafe {
             let whole = pg_sys::pg_detoast_datum_packed(stored);
             let result = read(pgrx::varlena_to_byte_slice(whole));
@@ -340,7 +345,7 @@ impl Row<'_> {
         (!is_null).then_some(value)
     }
 
-    /// Returns the transaction that has written the row, or `None` if it is this one.
+    /// Returns the row's `xmin`, or `None` if the current transaction has written the row.
     pub fn committed_writer(&self) -> Option<u32> {
         let writer = self.system_column(pg_sys::MinTransactionIdAttributeNumber);
         // SAFETY: reads the state of this transaction.
@@ -351,7 +356,7 @@ impl Row<'_> {
     /// Returns the page of the row, or `None` if this transaction has written it.
     pub fn committed_page(&self) -> Option<pg_sys::BlockNumber> {
         self.committed_writer()?;
-        // SAFETY: a row of a table has a place.
+        // SAFETY: the slot holds a row of a table, which has a tuple id.
         let place = unsafe { (*self.slot).tts_tid.ip_blkid };
         Some(u32::from(place.bi_hi) << 16 | u32::from(place.bi_lo))
     }

@@ -3,7 +3,6 @@
 use pgrx::pg_sys::panic::ErrorReport;
 use pgrx::{PgLogLevel, PgSqlErrorCode, function_name};
 
-/// Raises an error in Postgres.
 pub fn raise(code: PgSqlErrorCode, message: &str, detail: &str, hint: &str) -> ! {
     ErrorReport::new(code, message.to_owned(), function_name!())
         .set_detail(detail)

@@ -17,17 +17,18 @@ use super::spi::{Db, keeps_snapshot};
 use super::tables::{BY_KEY, Claims, INSTANCES, Shape};
 use super::{Fast, UseSql, require};
 
-/// Where a valid table has the parts of its shape.
+/// The column numbers and index oids of a table that matches its shape.
 pub struct Layout {
     pub table: Oid,
     pub shape: &'static Shape,
-    /// In the order of the shape.
+    /// Parallel to `shape.columns`.
     columns: Vec<AttrNumber>,
-    /// In the order of the shape.
+    /// Parallel to `shape.indexes`.
     pub indexes: Vec<Oid>,
     /// An index was built over updated rows, and lacks the versions that an older snapshot sees.
     needs_new_snapshot: bool,
-    /// INSERT would only write the row, and one entry into each of these indexes.
+    /// Whether rows can be inserted without the executor: INSERT would only write the row, and one entry into each of
+    /// `indexes`.
     pub is_insertable: bool,
 }
 
@@ -64,7 +65,7 @@ pub fn register() {
     unsafe extern "C-unwind" fn forget(_: pg_sys::Datum, changed: Oid) {
         CHANGES.fetch_add(1, Ordering::Relaxed);
         let is_unchanged = |it: &Verdict| changed != pg_sys::InvalidOid && changed != it.table;
-        // This also happens while the process exits and has no thread-local values any more.
+        // The callback also runs during process exit, when the thread-local values are already gone.
         let _ = VERDICTS.try_with(|verdicts| verdicts.borrow_mut().retain(is_unchanged));
     }
     // SAFETY: the library is never unloaded.
@@ -77,7 +78,7 @@ pub fn validate(db: &Db, shape: &'static Shape, lock: impl Fn(Oid) -> bool) -> F
     let known = || VERDICTS.with_borrow(|all| all.iter().find(|it| it.key == key).cloned());
     let table = known().map_or_else(|| find(db, shape), |verdict| verdict.table);
     require(table != pg_sys::InvalidOid && lock(table))?;
-    // Taking the lock has processed the invalidations of whoever had it before.
+    // Read the cache again: taking the lock has processed the invalidations of its previous holder.
     let layout = match known() {
         Some(verdict) => verdict.layout,
         None => {
@@ -150,7 +151,7 @@ fn inspect(db: &Db, shape: &'static Shape, id: Oid) -> Option<Layout> {
     })
 }
 
-/// The scripts before 0.5.0 would grant every claim.
+/// A missing key is an error, not a fallback to SQL, because the scripts before 0.5.0 would grant every claim.
 fn raise_missing_key(shape: &Shape) -> ! {
     raise(
         PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -225,15 +226,16 @@ fn has_original_constraints(db: &Db, table: &PgRelation, claims: &Claims) -> boo
     }
 }
 
-/// What an index is good for. The default is good for nothing.
+/// What an index can be used for. The default describes an unusable index.
 #[derive(Default)]
 struct Index {
     id: Oid,
     /// The leading columns that are in ascending order, with the usual operators.
     searchable: Vec<AttrNumber>,
-    /// The columns that it keeps unique, if any.
+    /// The key columns of a unique index. Empty for any other index.
     unique: Vec<AttrNumber>,
-    /// All its columns are searchable, and it has no constraint that the executor checks.
+    /// Whether all columns are searchable, and the index has no deferrable or exclusion constraint, which needs the
+    /// executor.
     is_plain: bool,
     needs_new_snapshot: bool,
 }
@@ -280,7 +282,7 @@ impl Index {
         }
     }
 
-    /// Whether it keeps exactly these columns unique, in any order.
+    /// Whether the index keeps exactly these columns unique, in any order.
     fn enforces(&self, key: &[AttrNumber]) -> bool {
         self.unique.len() == key.len() && key.iter().all(|column| self.unique.contains(column))
     }

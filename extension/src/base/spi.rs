@@ -75,7 +75,8 @@ impl Db {
         }
     }
 
-    /// Connects to SPI. The first statement does this, too, but not in a subtransaction that ends before the call.
+    /// Connects to SPI, which the first statement otherwise does. Call this before starting a subtransaction, because a
+    /// connection made inside one would end with it.
     pub fn use_spi(&self) {
         if !self.uses_spi.replace(true) {
             // SAFETY: Drop ends the connection.
@@ -130,8 +131,8 @@ impl Db {
         };
     }
 
-    /// Returns the plan of a statement. A generic plan from the start spares the session the
-    /// planning of five others.
+    /// Returns the cached plan of a statement. The plan is generic from the start, which skips the five custom plans
+    /// that Postgres would try first.
     fn plan(&self, statement: &'static Statement) -> Plan {
         let key = (self.schema, ptr::from_ref(statement) as usize);
         if let Some(plan) = PLANS.with_borrow(|plans| plans.get(&key).copied()) {
@@ -179,7 +180,7 @@ impl Drop for Db {
 pub struct Rows<'db> {
     table: Option<NonNull<pg_sys::SPITupleTable>>,
     count: usize,
-    /// The end of the connection to SPI would free them, too.
+    /// The rows must not outlive the [`Db`], because disconnecting from SPI frees them.
     db: PhantomData<&'db Db>,
 }
 

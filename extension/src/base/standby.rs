@@ -20,7 +20,7 @@ pub fn await_standby() {
     }
 }
 
-/// A standby often has the setting of its primary, but cannot write WAL.
+/// False on a standby, which often inherits `synchronous_standby_names` from its primary, but cannot write WAL.
 fn has_synchronous_standby() -> bool {
     // SAFETY: reads the state of this backend. The setting is null or NUL-terminated.
     unsafe {

@@ -17,7 +17,8 @@ pub struct Shape {
     pub claims: Option<Claims>,
 }
 
-/// The library also inserts into a claim table. Its shape lists all columns in order, and the unique key first.
+/// What the library must know to insert into a claim table. Such a table's shape lists all columns in order, and its
+/// unique key as the first index.
 pub struct Claims {
     /// The place of the only column with a default, `clock_timestamp()`. Later columns are nullable.
     pub time_column: usize,
@@ -163,7 +164,8 @@ const fn ring_claims(name: &'static CStr) -> Shape {
     }
 }
 
-/// Scripts before 0.10.0 have no names, so their SQL searches the runs.
+/// The claim names in each packed run. Scripts before 0.10.0 lack the column `names`, so the search falls back to their
+/// SQL.
 pub static RUN_NAMES: Shape = Shape {
     name: c"inbox_claim_run",
     columns: &[(c"id", INT4OID), (c"names", TEXTARRAYOID)],

@@ -18,14 +18,15 @@ pub struct Filter {
 }
 
 impl Filter {
-    /// Opens the filter. `rotated_at` is the time of the last rotation, because a filter from before does not count. A number could come
-    /// again after a dump was restored. Returns `None` if somebody is making the filter.
+    /// Opens the filter. Returns `None` on a standby, or while the filter is being rebuilt. `rotated_at`, the time of
+    /// the last rotation, tells a current filter from a stale one; a generation number could repeat after a dump is
+    /// restored.
     pub fn open(db: &Db, rotated_at: i64) -> Option<Self> {
         // SAFETY: reads the state of the server. A standby has no file for an unlogged table.
         if unsafe { pg_sys::RecoveryInProgress() } {
             return None;
         }
-        // Whoever makes a new filter need not wait for this transaction.
+        // Hold the lock only briefly, so that a rebuild of the filter need not wait for this transaction.
         let table = Table::open_briefly(db, &FILTER).ok()?;
         Some(Self {
             pages: table.final_blocks(),

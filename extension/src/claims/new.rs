@@ -1,4 +1,4 @@
-//! The claim of a new message. It never waits for another delivery: that, and every duplicate, is left to SQL.
+//! Claims a new message without waiting for another delivery. Waits and duplicates are left to SQL.
 
 use pgrx::datum::clock_timestamp;
 
@@ -17,9 +17,9 @@ pub struct NewClaim<'a> {
     /// The plain consumer, or the message type.
     name: &'a str,
     id: &'a str,
-    /// The ring and the name in it, unless it cannot have the claim.
+    /// The ring, and the message's claim name in it. `None` if the claim cannot be in the ring.
     ring: Option<(Ring<'a>, String)>,
-    /// A claim of the plain consumer `name` counts, too.
+    /// Whether a claim of the plain consumer `name` also makes the message a duplicate.
     may_be_plain: bool,
 }
 
@@ -61,14 +61,16 @@ impl<'a> NewClaim<'a> {
         })
     }
 
-    /// Whether the current table of the ring has a committed claim. [`Self::insert`] only notices that if the ring is the home.
+    /// Whether the current table of the ring has a committed claim. [`Self::insert`] detects such a claim only with
+    /// [`Home::Ring`].
     pub fn is_in_current_table(&self) -> bool {
         let ring = self.ring.as_ref();
         ring.is_some_and(|(ring, name)| ring.is_current(name, self.id))
     }
 
-    /// Claims the message as processed, if it is still wanted once nobody else can claim it. Otherwise, no trace remains that another
-    /// transaction would wait for. The caller has locked the instance, so its foreign key needs no check.
+    /// Claims the message as processed. `is_wanted` runs once nobody else can claim the message; if it returns false,
+    /// the claim is undone and leaves nothing for other transactions to wait for. The caller has locked the instance,
+    /// so the foreign key needs no check.
     pub fn insert(&self, instance: Option<i64>, is_wanted: impl Fn() -> bool) -> Fast<()> {
         let Self { db, name, id, .. } = *self;
         let Some((ring, ring_name)) = self.ring.as_ref().filter(|_| self.home == Home::Ring) else {
@@ -76,7 +78,8 @@ impl<'a> NewClaim<'a> {
             let claims = Inserter::open(db, &INSTANCE_CLAIMS)?;
             return require(claims.insert([name, id], &[value(instance), now, now], is_wanted));
         };
-        // A delivery without a context takes both names. So it either has committed by now, or it will wait for this claim.
+        // A delivery without a context takes both the plain name and the stream's name, so it has either committed by
+        // now, or will wait for this claim.
         let is_plain = || self.may_be_plain && ring.is_current(name, id);
         require(ring.insert_new(ring_name, &[id], || !is_plain() && is_wanted()) == 1)
     }

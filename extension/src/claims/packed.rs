@@ -11,13 +11,13 @@ use crate::base::spi::Db;
 use crate::base::tables::{BY_KEY, RETURNED, RUN_NAMES, RUNS};
 use crate::base::{Fast, UseSql};
 
-/// The bytes of a hash.
+/// The length of a packed claim's hash, in bytes.
 const HASH: usize = 12;
 
-/// See `_inbox_write_pages()`.
+/// How many pages of a run, one row each, fit into a heap block. See `_inbox_write_pages()`.
 const PAGES_IN_BLOCK: i64 = 7;
 
-/// A complete run.
+/// A completely written run: a sorted set of packed claims in one table.
 struct Run {
     id: i64,
     generation: i64,
@@ -41,7 +41,8 @@ impl Run {
             row.get::<i64>(c"page").filter(|it| *it == page)?;
             page_has(row, hash)
         };
-        // Usually, the pages are stored in order. Before 0.10.0, each took a whole block.
+        // Pages are usually stored in order, so try the expected block before the index. Before 0.10.0, each page took
+        // a whole block.
         let is_old = i64::from(table.final_blocks()) >= self.pages;
         let in_block = if is_old { 1 } else { PAGES_IN_BLOCK };
         let guess = table.read_block(
@@ -53,10 +54,10 @@ impl Run {
     }
 }
 
-/// Reads the hashes only if the fingerprints do not rule this one out.
+/// Whether a page contains `hash`. Reads the full hashes only if a two-byte fingerprint matches.
 fn page_has(page: &Row, hash: &[u8; HASH]) -> Option<bool> {
     let fingerprint = u16::from_ne_bytes([hash[HASH - 2], hash[HASH - 1]]);
-    // Without an early exit, the compiler compares many at once.
+    // `fold` has no early exit, so the compiler can vectorize the comparisons.
     let has_fingerprint = |all: &[u8]| {
         let all = all.as_chunks().0.iter().map(|it| u16::from_ne_bytes(*it));
         all.fold(false, |found, it| found | (it == fingerprint))
@@ -88,7 +89,8 @@ impl<'a> Packed<'a> {
             table: OnceCell::new(),
         };
         let mut runs: Vec<_> = runs.iter().map(run).collect();
-        // This snapshot is newer than the list. But the names of a run never change, and its id is not reused while the ring is locked.
+        // This read has a newer snapshot than `runs`. That is safe because the names of a run never change, and its id
+        // is not reused while the ring is locked.
         Table::open(db, &RUN_NAMES)?.read(BY_KEY, [], |row| {
             let id = i64::from(row.get::<i32>(c"id")?);
             let run = runs.iter_mut().find(|run| run.id == id)?;
@@ -142,7 +144,7 @@ fn waits_for_return(hash: &[u8; HASH]) -> bool {
             locktag_field1: pg_sys::MyDatabaseId.to_u32(),
             locktag_field2: 1_768_841_080,
             locktag_field3: hash[0].into(),
-            locktag_field4: 2, // it has two keys
+            locktag_field4: 2, // marks an advisory lock with two int4 keys
             locktag_type: pg_sys::LockTagType::LOCKTAG_ADVISORY as u8,
             locktag_lockmethodid: pg_sys::USER_LOCKMETHOD as u8,
         };

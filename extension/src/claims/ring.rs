@@ -55,7 +55,8 @@ pub struct Ring<'a> {
     current: usize,
     current_table: Table,
     sealed: [OnceCell<Fast<Table>>; 3],
-    /// The tables that need no search: see [`Self::enter_for`].
+    /// For each table, whether [`Self::enter_for`] has found no claim of its name there, so that searches can skip the
+    /// table.
     lacks_name: [bool; 3],
     filter: Option<Filter>,
     packed: Option<Packed<'a>>,
@@ -87,7 +88,8 @@ impl<'a> Ring<'a> {
         })
     }
 
-    /// Enters the ring for messages of this name only. For many of them, it pays to see first which tables have the name at all.
+    /// Like [`Self::enter`], for messages that all have this claim name. For a larger batch, it pays to check first
+    /// which tables contain the name at all.
     pub fn enter_for(db: &'a Db, name: &str, messages: usize) -> Fast<Self> {
         let mut ring = Self::enter(db)?;
         if messages >= 10 {
@@ -153,8 +155,9 @@ impl<'a> Ring<'a> {
         self.current_table.is_in_flight(BY_KEY, key)
     }
 
-    /// Inserts claims of messages that nobody else has claimed, in the given order. Returns how many: it ends at the first message
-    /// that may have a claim in the current table or is not wanted, see [`Inserter::insert`], or at once if this needs a statement.
+    /// Inserts claims in the given order without waiting, and returns how many. Stops at the first message that may
+    /// have a claim in the current table, or for which `is_wanted` is false; see [`Inserter::insert`]. Returns 0 if the
+    /// table needs an INSERT statement.
     pub fn insert_new(
         &self,
         consumer: &str,
@@ -164,8 +167,8 @@ impl<'a> Ring<'a> {
         let Ok(table) = Inserter::open(self.db, &RING_CLAIMS[self.current]) else {
             return 0;
         };
-        // A row that meets another one stays behind as a dead one. This look-up prevents that when many messages are delivered again. For
-        // each new message, it would cost almost as much as the row.
+        // A conflicting insert leaves a dead row, and a mass redelivery would leave many. A lookup prevents that, but
+        // costs almost as much as the insert, so it is made only for a batch or after a duplicate.
         if let Some(first) = message_ids.first()
             && (message_ids.len() > 1 || WAS_DUPLICATE.get())
         {

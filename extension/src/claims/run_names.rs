@@ -6,19 +6,19 @@ use std::rc::Rc;
 
 use crate::base::probe::Row;
 
-/// `None`: the run may have any claim name.
+/// The claim names in a run. `None` if the run may have any name.
 pub type Names = Option<Rc<BTreeSet<String>>>;
 
 /// Tells apart the rows that `inbox_claim_run` has had for one id. A committed transaction leaves at most one of them visible.
 #[derive(Clone, Copy, PartialEq)]
 struct Version {
     writer: u32,
-    /// Transaction ids wrap around.
+    /// Needed because `writer`, a transaction id, can wrap around.
     generation: i64,
 }
 
 thread_local! {
-    /// By the id of the run. Ids are reused, so this stays small.
+    /// The decoded names, by run id. Ids are reused, so the cache stays small.
     static KNOWN: RefCell<BTreeMap<i64, (Version, Names)>> = RefCell::default();
 }
 

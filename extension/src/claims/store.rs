@@ -94,9 +94,9 @@ pub fn claim_plain_batch(db: &Db, consumer: &str, ids: &[&str]) -> Fast<HashSet<
 /// Where a sequence keeps new claims.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Home {
-    /// With their instance.
+    /// In `sequential_inbox_idempotence`, where each claim belongs to an instance.
     Instance,
-    /// The same, but the ring may have older ones, from an earlier declaration as a stream.
+    /// Like `Instance`, but the ring may have older claims, from an earlier declaration as a stream.
     InstanceAfterRing,
     Ring,
 }

@@ -11,7 +11,8 @@ pub(super) fn receive(
     message: &Message<'_>,
 ) -> Fast<()> {
     let state = || inbox.instances.state(&declared.sequence, message.context);
-    // Whoever gives an INCOMING message its place opens the instance. That can commit between the first two look-ups, hence the third.
+    // Another transaction may move an INCOMING message into the line, which opens the instance. If that commits between
+    // the first two lookups, both miss the message, so the state is read again.
     let has_line = || {
         state().is_some_and(|(instance, is_open)| {
             is_open
@@ -20,8 +21,8 @@ pub(super) fn receive(
         })
     };
     require(!has_line())?;
-    // A failure may have been recorded since. SQL locks the context then, before it claims the message. This transaction must not
-    // have the claim any more, because whoever has locked the context may wait for it.
+    // Check again during the insert, because a failure may have been recorded since. SQL then takes over and locks the
+    // context. Our claim must be gone by then, or we could deadlock with a holder of that lock who waits for the claim.
     let claim = inbox.new_claim(Home::Ring, message)?;
     claim.insert(None, || !has_line() && !inbox.stores(message))
 }

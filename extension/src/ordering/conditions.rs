@@ -43,7 +43,8 @@ pub(super) fn receive(
     Ok(instance)
 }
 
-/// False: the instance stores nothing, and is certainly not complete.
+/// Whether SQL may have messages to release, or the instance to close. False if the instance stores no message and
+/// still lacks a required type.
 pub fn may_be_complete(
     records: &Records<'_>,
     claims: &Sequenced<'_>,

@@ -25,10 +25,11 @@ pub struct Sequence {
     pub ordering: Ordering,
     pub required_types: Vec<String>,
     pub retention: Interval,
-    /// It was a stream before, or has an option that matters for a message in order. Only SQL knows what that means.
+    /// Whether even a message in order must be left to SQL: the sequence was once a stream, or has an option that
+    /// affects such a message.
     pub has_sql_rules: bool,
     recording_until: Option<TimestampWithTimeZone>,
-    /// `None` if the row can still be rolled back.
+    /// The heap page of the row, for validating the cache. `None` if the row can still be rolled back.
     page: Option<pg_sys::BlockNumber>,
 }
 
@@ -63,7 +64,8 @@ impl Sequence {
         self.ordering != Ordering::Conditions && self.required_types.is_empty()
     }
 
-    /// Whether it is a stream without types, as `_inbox_is_untyped()` says. Its messages have its name as their type.
+    /// Whether the sequence is a stream without types, as in `_inbox_is_untyped()`. Such a stream uses its own name as
+    /// the message type.
     pub fn is_untyped(&self, db: &Db) -> Fast<bool> {
         let types = Table::open(db, &MESSAGE_TYPES)?;
         let other_type = |row: &Row| {
@@ -96,7 +98,6 @@ pub fn may_belong_elsewhere(db: &Db, message_type: &str, sequence: &str) -> Fast
     })
 }
 
-/// Whether a sequence has this name.
 pub fn is_sequence(db: &Db, name: &str) -> Fast<bool> {
     Ok(Table::open(db, &SEQUENCES)?.contains(BY_KEY, [Key::Text(name)]))
 }
@@ -111,7 +112,7 @@ pub fn has_former_name(
 ) -> Fast<bool> {
     let former = Table::open(db, &FORMER_TYPES)?;
     let key = |message_type| [Key::Text(consumer), Key::Text(message_type)];
-    // Each redeclaration also notes the types that stay.
+    // A row alone does not prove a former name, because each redeclaration also records the types that stay.
     Ok(match declared {
         None => former.contains(BY_KEY, [Key::Text(consumer)]),
         Some(declared) if declared.is_untyped => {
@@ -132,16 +133,18 @@ pub struct Declaration {
     is_listed: bool,
 }
 
-/// Each redeclaration changes the row in `sequence_type`, and with it the version of its page.
+/// A cached declaration, valid while its page is unchanged. Each redeclaration updates the row in `sequence_type`, and
+/// so that page.
 type Known = (Rc<Declaration>, PageVersion);
 
 thread_local! {
-    /// By schema and message type.
+    /// The cached declarations, by schema and message type.
     static KNOWN: RefCell<HashMap<(pg_sys::Oid, String), Known>> = RefCell::default();
 }
 
 impl Declaration {
-    /// The caller has locked the declarations, and runs at READ COMMITTED. Otherwise, the row could be older than the version of its page.
+    /// Returns the declaration of a message type, from the cache if possible. The caller must have locked the
+    /// declarations, and run at READ COMMITTED. Otherwise, an old row could be cached with a newer version of its page.
     pub fn of(db: &Db, message_type: &str) -> Fast<Rc<Self>> {
         if let Some(declaration) = Self::known(db, message_type)? {
             return Ok(declaration);
@@ -159,13 +162,14 @@ impl Declaration {
         Ok(declaration)
     }
 
-    /// Does the same for a message of the protocol. Returns its type, too: a `label` only counts in a sequence with types.
+    /// Like [`Self::of`], for the arguments of `inbox_take`. Also returns the message type: `label` in a sequence with
+    /// types, and otherwise `consumer`.
     pub fn of_consumer<'a>(
         db: &Db,
         consumer: &'a str,
         label: Option<&'a str>,
     ) -> Fast<(Rc<Self>, &'a str)> {
-        // The cache has at most one of the two names for this consumer. Looking into it first spares a search for the other one.
+        // A stream without types is cached under `consumer`. Trying that first saves a futile table search for `label`.
         let is_own = |declared: &Rc<Self>| declared.sequence.name == consumer;
         if let Some(declared) = Self::known(db, consumer)?.filter(|it| is_own(it) && it.is_untyped)
         {
@@ -191,7 +195,7 @@ impl Declaration {
         Ok(is_valid.then_some(declaration))
     }
 
-    /// Reads the tables, at any isolation level.
+    /// Reads a declaration without the cache, which is safe at any isolation level.
     pub fn read(db: &Db, message_type: &str) -> Fast<Self> {
         let listed = read_type(db, message_type)?;
         let is_listed = listed.is_some();

@@ -76,7 +76,8 @@ impl<'a> Instances<'a> {
         self.table.is_in_flight(BY_CONTEXT, key)
     }
 
-    /// Creates an instance, unless another transaction was faster. That of a stream never expires.
+    /// Creates an instance, or falls back to SQL if another transaction has just created it. A stream's instance never
+    /// expires.
     pub fn create(
         &self,
         sequence: &Sequence,
@@ -103,7 +104,7 @@ impl<'a> Instances<'a> {
         require(self.db.execute(&LOCK_INSTANCE, &values).len() == 1)
     }
 
-    /// Moves an instance back to its last position, because the message was not claimed.
+    /// Undoes the advance of the position when the message could not be claimed.
     pub fn step_back(&self, instance: i64) {
         self.db.execute(&STEP_BACK, &[value(instance)]);
     }

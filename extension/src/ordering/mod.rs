@@ -23,11 +23,12 @@ pub struct Message<'a> {
     pub id: &'a str,
     pub context: &'a str,
     pub position: Option<i64>,
-    /// It may also be known as a message without a context, under the same name.
+    /// Whether the message may also have been claimed without a context, under the same name.
     pub may_be_plain: bool,
 }
 
-/// The tables are opened before anything is written, because SQL cannot take over after the claim.
+/// The tables needed to receive a message. All are opened before anything is written, because SQL cannot take over
+/// after the claim.
 pub struct Inbox<'a> {
     db: &'a Db,
     instances: Instances<'a>,
@@ -36,7 +37,7 @@ pub struct Inbox<'a> {
 }
 
 impl<'a> Inbox<'a> {
-    /// Keeps all declarations as they are until the transaction ends.
+    /// Opens the tables, and locks the declarations until the transaction ends.
     pub fn open(db: &'a Db) -> Fast<Self> {
         Ok(Self {
             db,
@@ -46,7 +47,8 @@ impl<'a> Inbox<'a> {
         })
     }
 
-    /// Claims a new message that may run now. Returns its instance, which is locked. With arrival ordering, it needs none.
+    /// Claims a new message that may run now. Returns its locked instance, or `None` with arrival ordering, which needs
+    /// no instance.
     pub fn receive(&self, declared: &Declaration, message: &Message<'_>) -> Fast<Option<i64>> {
         require(!declared.sequence.has_sql_rules && !declared.sequence.is_recording())?;
         require(!self.stores(message))?;
@@ -62,7 +64,8 @@ impl<'a> Inbox<'a> {
         }
     }
 
-    /// Ask again once nobody else can claim the message: until then, another transaction can store its failure.
+    /// Whether the message is stored. Ask again once nobody else can claim it: until then, another transaction can
+    /// store its failure.
     fn stores(&self, message: &Message<'_>) -> bool {
         self.records.contains(message.message_type, message.id)
     }

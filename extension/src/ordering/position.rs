@@ -28,7 +28,7 @@ pub(super) fn receive(
     let claim = inbox.new_claim(home, message)?;
     // A duplicate must neither create nor lock an instance.
     require(!claim.is_in_current_table())?;
-    // A stored message may have the position.
+    // An instance with stored messages is left to SQL, because one of them may have this position.
     let is_free = |instance| !inbox.records.has_any(instance, None);
     let instance = match inbox.instances.find(sequence, context) {
         Some((instance, next)) => {

@@ -29,7 +29,7 @@ impl<'a> Records<'a> {
         Table::open(db, &MESSAGES).map(|table| Self { db, table })
     }
 
-    /// Does not distinguish a message type and a plain consumer of the same name.
+    /// Whether the message is stored. Does not distinguish a message type and a plain consumer of the same name.
     pub fn contains(&self, name: &str, id: &str) -> bool {
         self.table
             .contains(BY_KEY, [Key::Text(name), Key::Text(id)])

@@ -9,11 +9,11 @@ use super::declared::Sequence;
 use crate::base::Fast;
 use crate::claims::store::Arbiter;
 
-/// Looks at the messages of one consumer. It only opens the tables that SQL would lock for them, too.
+/// Predicts waits for the messages of one consumer. Opens only tables that SQL would lock for them anyway.
 pub struct Forecast<'a> {
     inbox: &'a Inbox<'a>,
     sequence: Option<&'a Sequence>,
-    /// `inbox_put` does not wait for the handler of another message.
+    /// False for `inbox_put`, which does not wait for the handler of another message in the context.
     waits_for_context: bool,
     plain: OnceCell<Fast<Arbiter<'a>>>,
     sequenced: OnceCell<Fast<Arbiter<'a>>>,
@@ -56,7 +56,7 @@ impl<'a> Forecast<'a> {
                     .get_or_init(open)
                     .as_ref()
                     .is_ok_and(|claims| {
-                        // A duplicate needs no lock.
+                        // A duplicate does not lock the instance, and so does not wait for it.
                         let is_processed =
                             || claims.contains(name, id) && !records.contains(name, id);
                         claims.is_in_flight(name, id)
