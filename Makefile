@@ -1,4 +1,4 @@
-# Each target installs what it needs. `make` without a target lists all.
+# Each target installs what it needs. `make` without a target lists all, under the `##@` headings.
 
 # The Postgres major, 15 to 18; by default the installed one. With PG_CONFIG, that of this Postgres.
 PG ?=
@@ -22,20 +22,10 @@ with_postgres := . scripts/lib/common.sh && load_setup &&
 .PHONY: release check-fresh check-release package check-package dist check-dist check-publish sbom deny
 .PHONY: installcheck fmt clippy doc soak
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z.-]+:.*## / { printf "  %-20s %s\n", $$1, $$2 }' Makefile
-
 setup:
 	@scripts/setup/postgres.sh
 
-private-install: setup ## build the extension and install it into this checkout's own Postgres
-	@scripts/install-extension.sh release
-
-install: setup ## build the extension and install it into the system's Postgres (or below DESTDIR)
-	@scripts/install-extension.sh release "$${DESTDIR:-/}"
-
-uninstall: setup ## remove it
-	@scripts/uninstall-extension.sh
+##@ Daily work
 
 demo: setup ## see it work (ORDER=arrival, or STREAM=file.csv SEQUENCE=file.json)
 	@scripts/install-extension.sh dev
@@ -50,6 +40,28 @@ quick: setup inbox.sql ## test the rules in inbox.sql, without the extension; ta
 check: setup ## run all tests of the inbox and the Rust client that need no other tool
 	@scripts/test.sh inbox
 
+test: setup ## test the extension and the Rust client; run it before a pull request
+	@scripts/test.sh first
+
+test-more: setup ## run all other tests: Python, Node, Spring, brokers, the console and slow tests
+	@scripts/test.sh second
+
+# An unchanged file keeps its date, or cargo would compile the crates that include it again.
+inbox.sql: ## make client/inbox.sql from sql/
+	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && \
+		{ cmp -s - client/inbox.sql <<<"$$script" || printf '%s\n' "$$script" >client/inbox.sql; }
+
+docs: ## build the documentation as a book
+	@scripts/docs.sh
+
+install: setup ## build the extension and install it into the system's Postgres (or below DESTDIR)
+	@scripts/install-extension.sh release "$${DESTDIR:-/}"
+
+clean: ## remove everything that was built
+	@. scripts/lib/common.sh && rm -rf "$$open_dir" && cargo clean
+
+##@ More tests and benchmarks
+
 test-python: ## test the Python package
 test-node: ## test the Node package
 test-spring: ## test the Spring starter
@@ -57,14 +69,21 @@ test-console: ## test the console in a browser
 test-python test-node test-spring test-console: setup
 	@scripts/test.sh $(@:test-%=%)
 
-test: setup ## test the extension and the Rust client; run it before a pull request
-	@scripts/test.sh first
-
-test-more: setup ## run all other tests: Python, Node, Spring, brokers, the console and slow tests
-	@scripts/test.sh second
-
-test-all: ## run both, in both editions, with each Postgres (MAJORS="15 17")
+test-all: ## run test and test-more, in both editions, with each Postgres (MAJORS="15 17")
 	@scripts/test-all.sh
+
+examples: private-install ## run every example through the conformance suite
+	@scripts/examples.sh
+
+conformance_test = cargo test "$${core_crates[@]}" --test conformance -- rust_or_yours
+conformance: $(if $(EDITION),,private-install) ## run your own client through that suite (DRIVER=command TRAITS="…" EDITION=inbox.sql)
+ifeq ($(EDITION),)
+	@$(with_postgres) $(conformance_test)
+else ifeq ($(EDITION),inbox.sql)
+	@. scripts/lib/common.sh && $(conformance_test) --skip with_the_extension
+else
+	$(error EDITION can only be inbox.sql; without it, both editions are tested)
+endif
 
 fuzzer = cargo run --quiet --package inbox-fuzz -- --seconds $$(($(or $(MINUTES),1) * 60)) $(SEED:%=--seed=%)
 fuzz: setup ## random concurrent histories (MINUTES=n SEED=n)
@@ -80,30 +99,14 @@ chaos: private-install ## kill consumers, sessions, servers and brokers (DURATIO
 	@$(with_postgres) $(chaos_test) --stream=100000
 	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
 
+valgrind: private-install ## run the SQL tests under valgrind
+	@scripts/check/valgrind.sh
+
 bench: private-install ## compare the speed with hand-written SQL (ARGS="--only single")
 	@$(with_postgres) cargo build --quiet --release --package sequential-inbox-bench
 	@$(with_postgres) cargo run --quiet --release --package sequential-inbox-bench -- $${ARGS:-}
 
-examples: private-install ## run every example through the conformance suite
-	@scripts/examples.sh
-
-conformance_test = cargo test "$${core_crates[@]}" --test conformance -- rust_or_yours
-conformance: $(if $(EDITION),,private-install) ## run your own client through it (DRIVER=command TRAITS="…" EDITION=inbox.sql)
-ifeq ($(EDITION),)
-	@$(with_postgres) $(conformance_test)
-else ifeq ($(EDITION),inbox.sql)
-	@. scripts/lib/common.sh && $(conformance_test) --skip with_the_extension
-else
-	$(error EDITION can only be inbox.sql; without it, both editions are tested)
-endif
-
-# An unchanged file keeps its date, or cargo would compile the crates that include it again.
-inbox.sql: ## make client/inbox.sql from sql/
-	@script=$$(scripts/assemble.sh sql/standalone/installer.sql) && \
-		{ cmp -s - client/inbox.sql <<<"$$script" || printf '%s\n' "$$script" >client/inbox.sql; }
-
-docs: ## build the documentation as a book
-	@scripts/docs.sh
+##@ Tests with other software
 
 check-monitoring: private-install ## test alerts, dashboard and exporters
 	@scripts/check/monitoring.sh
@@ -117,27 +120,21 @@ check-citus: ## test with Citus (CITUS_PG_CONFIG=path of its pg_config)
 check-upgrade-major: ## pg_upgrade with data, from PG to TO
 	@scripts/check/upgrade-major.sh
 
-valgrind: private-install ## run the SQL tests under valgrind
-	@scripts/check/valgrind.sh
-
-# Releases. CONTRIBUTING.md explains these targets.
+##@ Releases (see CONTRIBUTING.md)
 
 release: setup ## make all files of a release, in target/package/VERSION
 	@scripts/release/release.sh
 
-check-fresh: ## run make demo and make test on a new, minimal Debian 12 and 13
-	@scripts/release/check-fresh.sh
-
-check-release: private-install ## install each of them outside the checkout, and use it
+check-release: private-install ## install each file of the release outside the checkout, and use it
 	@scripts/release/check-release.sh
 
-all: setup ## build the extension without installing it
-	@scripts/install-extension.sh release target/built
+check-fresh: ## run make demo and make test on a new, minimal Debian 12 and 13
+	@scripts/release/check-fresh.sh
 
 package: setup ## make the Debian packages of the extension and the console
 	@scripts/release/package.sh
 
-check-package: package ## install the extension's into a fresh Debian, use it and remove it
+check-package: package ## install the extension's package into a fresh Debian, use it and remove it
 	@scripts/release/check-package.sh
 
 dist: ## make the source archive for PGXN
@@ -155,6 +152,21 @@ sbom: ## write the software bill of materials
 deny: ## check licences, sources and known advisories of the dependencies
 	@scripts/release/deny.sh
 
+##@ Other targets
+
+all: setup ## build the extension without installing it
+	@scripts/install-extension.sh release target/built
+
+private-install: setup ## build the extension and install it into this checkout's own Postgres
+	@scripts/install-extension.sh release
+
+uninstall: setup ## remove what make install has installed
+	@scripts/uninstall-extension.sh
+
+help: ## list the targets
+	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } \
+		/^[a-z.-]+:.*## / { printf "  %-20s %s\n", $$1, $$2 }' Makefile
+
 # Names of older versions.
 
 installcheck: private-install
@@ -169,6 +181,3 @@ clippy doc: setup
 soak: fuzz
 
 test-services test-tools: test-more
-
-clean: ## remove everything that was built
-	@. scripts/lib/common.sh && rm -rf "$$open_dir" && cargo clean
