@@ -22,8 +22,11 @@ REPEAT_SECONDS = 30
 # A text payload comes only as text: its bytes would add twice its size, in hexadecimal. With another client
 # encoding than UTF-8 it comes only as bytes, because one character that the driver cannot read would fail the whole poll.
 TEXT = "CASE WHEN pg_client_encoding() = 'UTF8' THEN payload_text END"
+# A database in SQL_ASCII keeps any bytes that a client has sent, and converting those would fail the whole poll too.
+POLLED_HEADERS = """convert_to(CAST(headers AS text),
+    CASE WHEN getdatabaseencoding() = 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END)"""
 POLLED = f"""id, context, nullif(payload, convert_to({TEXT}, 'UTF8')), {TEXT}, type, "position", message_key,
-    convert_to(CAST(headers AS text), 'UTF8'), attempts, alone, message_id"""
+    {POLLED_HEADERS}, attempts, alone, message_id"""
 # Headers travel as bytes in both directions: the client encoding can lack a character, and SQL_ASCII refuses JSON's escapes.
 HEADERS = "CAST(convert_from(%(headers)s, 'UTF8') AS jsonb)"
 HEADERS_ARRAY = "ARRAY(SELECT CAST(convert_from(it, 'UTF8') AS jsonb) FROM unnest(CAST(%(headers)s AS bytea[])) AS it)"
@@ -162,7 +165,8 @@ def to_message(
         payload = text.encode()
     elif payload is not None and text is None:
         text = as_text(payload)
-    return Message(id, context, payload, text, type, position, key, headers and json.loads(headers), *state)
+    headers = headers and json.loads(as_text(headers) or headers.decode("latin-1"))
+    return Message(id, context, payload, text, type, position, key, headers, *state)
 
 
 def to_outcome(result: str, if_retry: Outcome) -> Outcome:

@@ -50,3 +50,10 @@ def test_each_text_is_stored_and_retried(encoding: str, name: str) -> None:
         consumer = stack.consumer(name, handle, batch_size=4)
         assert stack.run(consumer.process_batch(stack.run(consumer.poll(4)))) == ["processed"] * 4
     assert seen == [(str(index), it, it.encode(), headers) for index, it in enumerate(TEXTS)]
+
+
+def test_headers_that_were_stored_in_latin1_can_be_polled(encoding: str) -> None:
+    with closing(psycopg2.connect(client_encoding="LATIN1" if encoding == "SQL_ASCII" else encoding)) as db, db:
+        db.cursor().execute("""SELECT inbox.inbox_put('old', 'm', NULL, NULL, headers => '{"from": "Zoë"}')""")
+    with started("psycopg2") as stack:
+        assert [it.headers for it in stack.consumer("old", stack.book).poll(1)] == [{"from": "Zoë"}]
