@@ -29,18 +29,19 @@ import sequentialinbox.Inbox.Message;
 record Calls(Database database, String consumer, Inbox.Policy policy, Options options, Patience forCalls, Patience forPolls) {
     /**
      * @param flags which messages a take has given out
-     * @param place in which database, since a DataSource can route to several (W21)
+     * @param place the database of the take: a DataSource can route to several, and one id may run in each (W21)
      * @param lockTimeout the setting that a batch has replaced; null for a single message
      */
     record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
     private static final String CANCELLED = "57014";
+    private static final String ISOLATION_IS_FIXED = "25001";
     private static final int FIRST_TRY_SECONDS = 5;
     /** Linux's initial send buffer. */
     private static final int LARGE_BYTES = 16 * 1024;
     private static final RowMapper<String> TEXT = (row, number) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
-    /** No standby needs a lease (W18). */
+    /** A poll does not wait for the synchronous standby, because a failover may lose a lease without harm (W18). */
     private static final String LOCAL_COMMIT = "SET LOCAL synchronous_commit = local; ";
     /** Frees a handler that waits, on a second connection, for a lock of its own batch (W36). */
     private static final String LIMIT_IDLE_TIME = """
@@ -103,7 +104,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return database.jdbc().execute(sql, query);
     }
 
-    /** It travels with the first statement. Spring would need three round trips, and would change the whole session. */
+    /** The SET travels with the first statement. Spring would need three round trips, and would change the whole session. */
     private String setIsolation() {
         var level = options.isolation();
         return level == Isolation.DEFAULT ? "" : "SET TRANSACTION ISOLATION LEVEL " + level.name().replace('_', ' ') + "; ";
@@ -128,7 +129,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
     }
 
     void put(Delivery delivery, boolean mayWait) {
-        run(call("inbox_put", delivery, ""), mayWait);
+        run(call("inbox_put", delivery, ""), "", mayWait);
     }
 
     void putInTransaction(Delivery delivery) {
@@ -138,19 +139,34 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
 
     String recordFailure(Delivery delivery, String error, String sqlstate, int maxAttempts) {
         var options = ", error => ?, sqlstate => ?, max_attempts => ?, backoff => ?::interval";
-        return run(call("inbox_record_failure", delivery, options, error, sqlstate, maxAttempts,
-            policy.backoff().toString()), true);
+        var call = call("inbox_record_failure", delivery, options, error, sqlstate, maxAttempts, policy.backoff().toString());
+        return atReadCommitted(prelude -> run(call, prelude, true));
     }
 
     String postpone(Delivery delivery, Duration delay) {
-        return run(call("inbox_postpone", delivery, ", delay => ?::interval", delay.toString()), true);
+        var call = call("inbox_postpone", delivery, ", delay => ?::interval", delay.toString());
+        return atReadCommitted(prelude -> run(call, prelude, true));
     }
 
     /** Returns whether it has ended the lease of the whole run. Another process may be running the message (W26). */
     boolean giveBack(Delivery delivery) {
         var call = call("inbox_postpone", delivery, ", delay => '0'");
         var sql = LOCAL_COMMIT + "SET LOCAL lock_timeout = '250ms'; " + call.sql;
-        return database.transaction(session -> query(sql, false, TEXT, call.values)).contains("retry");
+        return atReadCommitted(prelude -> database.transaction(session -> query(prelude + sql, false, TEXT, call.values)))
+            .contains("retry");
+    }
+
+    /**
+     * Passes the transaction its first statement. At the role's or the pool's default level, recording a conflict could
+     * fail with another conflict. That level must stay if the application begins each transaction with a query of its own.
+     */
+    private static <T> T atReadCommitted(Function<String, T> transaction) {
+        try {
+            return transaction.apply("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ");
+        } catch (RuntimeException error) {
+            if (!Errors.hasSqlstate(error, ISOLATION_IS_FIXED)) throw error;
+            return transaction.apply("");
+        }
     }
 
     List<Delivery> poll(int count, int perContext) {
@@ -170,10 +186,10 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         });
     }
 
-    private String run(Call call, boolean mayWait) {
+    private String run(Call call, String prelude, boolean mayWait) {
         return database.replicatedTransaction(session -> {
-            if (mayWait) allowWaiting(session, "");
-            var result = query(call.sql, !mayWait, TEXT, call.values).get(0);
+            if (mayWait) allowWaiting(session, prelude);
+            var result = query(prelude + call.sql, !mayWait, TEXT, call.values).get(0);
             forCalls.onSuccess();
             session.expectCommit(policy.lease());
             return result;

@@ -116,6 +116,11 @@ final class Commit implements TransactionSynchronization {
         return isFinishing;
     }
 
+    /** Whether inbox_done() has succeeded, so that a later error is that of COMMIT. */
+    boolean isDone() {
+        return isDone;
+    }
+
     private void committed() {
         isCommitted = true;
     }

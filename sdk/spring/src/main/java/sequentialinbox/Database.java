@@ -84,7 +84,7 @@ final class Database {
         }
     }
 
-    /** For the error of a poll (W25). */
+    /** Throws if a poll's error means that the inbox or a privilege is missing, which no retry can repair (W25). */
     void throwIfCannotPoll(RuntimeException error) {
         if (Errors.isOutage(error)) return; // a refused login has 42501 too
         if (Errors.hasSqlstate(error, "42501")) {

@@ -64,7 +64,7 @@ final class HandlerTransaction implements TransactionSynchronization {
     private Throwable error;
     private int culprit = NOBODY;
     private Unfit suspension;
-    // These change only under this object's lock, because the watching thread acts on them.
+    // These fields change only under this object's lock, because the watching thread acts on them.
     private volatile Step step;
     private volatile boolean isAbandoned;
     private Session session;
@@ -83,7 +83,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         this.mayWait = mayWait;
     }
 
-    /** The one whose transaction is current in this thread, once it has taken a message. */
+    /** Returns this thread's current transaction, if that has taken a message. */
     static Optional<HandlerTransaction> current() {
         if (!TransactionSynchronizationManager.isSynchronizationActive()) return Optional.empty();
         return TransactionSynchronizationManager.getSynchronizations().stream()
@@ -138,10 +138,14 @@ final class HandlerTransaction implements TransactionSynchronization {
         }
         var isCommitted = commit != null && commit.hasSucceeded();
         if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
-        var isOurCall = commit != null && commit.isFinishing();
-        var isOutage = Errors.hasSqlstate(error, Errors.DISK_FULL)
-            || (isOurCall && (Errors.isRefused(error) || Errors.isSilence(error)));
-        return new Result(taken.flags(), isCommitted, error, culprit, isOutage);
+        return new Result(taken.flags(), isCommitted, error, culprit, isOutage());
+    }
+
+    private boolean isOutage() {
+        if (Errors.hasSqlstate(error, Errors.DISK_FULL)) return true;
+        if (commit == null || !commit.isFinishing()) return false;
+        // COMMIT runs the handler's deferred triggers, so the message may be the cause of a refusal there.
+        return Errors.isSilence(error) || (!commit.isDone() && Errors.isRefused(error));
     }
 
     private boolean isBatch() {
@@ -229,7 +233,7 @@ final class HandlerTransaction implements TransactionSynchronization {
 
     private void leave() {
         running.remove(step.key);
-        // This waits for a statement that another thread has started, so a timeout must still be able to cancel it.
+        // Revoking waits for a statement that another thread has started, so a timeout must still be able to cancel it.
         step.connection.revoke();
         synchronized (this) {
             step = null;

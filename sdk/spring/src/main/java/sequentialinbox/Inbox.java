@@ -23,6 +23,8 @@ import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.Assert;
 
+// Comments cite rules such as W28. All clients follow these, and the repository lists them in tests/conformance/clients.md.
+
 /**
  * The starter's API. Inject this bean, and create a {@link Consumer}. A handler runs in a transaction of Spring's
  * transaction manager, so JdbcTemplate, JPA and {@code @Transactional} methods join it.
@@ -127,13 +129,13 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     public enum Outcome {
         /** The handler's writes are committed. */
         PROCESSED,
-        /** It is a duplicate, or stored until its turn. */
+        /** The message is a duplicate, or stored until its turn. */
         NOT_TAKEN,
-        /** It has failed, and is stored for another attempt. */
+        /** The message has failed, and is stored for another attempt. */
         RETRY,
-        /** It is stored for later, and has used no attempt. */
+        /** The message is stored for later, and has used no attempt. */
         POSTPONED,
-        /** It has failed for good, and waits for an operator. */
+        /** The message has failed for good, and waits for an operator. */
         DEAD_LETTER
     }
 

@@ -29,7 +29,7 @@ public class InboxKafkaAutoConfiguration {
         return new FactoriesByName();
     }
 
-    /** It reads bytes, and repeats a record until the listener returns. */
+    /** The containers read bytes, and repeat a record until the listener returns. */
     @Bean(defaultCandidate = false)
     @Lazy
     @ConditionalOnMissingBean(name = "inboxListeners")

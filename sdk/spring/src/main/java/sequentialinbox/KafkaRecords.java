@@ -20,7 +20,7 @@ final class KafkaRecords {
         var key = bytes(record.key());
         var headers = new HashMap<String, String>();
         record.headers().forEach(it -> headers.put(it.key(), it.value() == null ? null : Texts.key(it.value())));
-        // It tells an operator where a dead letter came from.
+        // This header tells an operator where a dead letter came from.
         headers.put("kafka_record", record.topic() + "-" + record.partition() + "@" + record.offset());
         var context = key != null && key.length > 0 ? Texts.key(key) : null;
         return new Fields(headers.get(idHeader), context, bytes(record.value()), key, Headers.write(headers));

@@ -18,9 +18,9 @@ final class Leases {
     }
 
     private final Calls calls;
-    /** Those that wait for the end of an outage. They stay few, because no poll starts before they are given back. */
+    /** The messages to give back when an outage ends. They stay few, because no poll starts before they are given back. */
     private final Queue<Delivery> owed = new ConcurrentLinkedQueue<>();
-    /** Those whose last handler has lost its connection. Guarded by this object. */
+    /** The messages whose last handler has lost its connection. Guarded by this object. */
     private final Set<Key> interrupted = new LinkedHashSet<>();
 
     Leases(Calls calls) {

@@ -86,7 +86,7 @@ final class LentConnection {
         }
     }
 
-    /** It behaves like a closed connection. The pool closes its statements. */
+    /** A revoked connection behaves like a closed one. The pool closes its statements. */
     private static Object refuse(Method method) throws SQLException {
         return switch (method.getName()) {
             case "close" -> null;

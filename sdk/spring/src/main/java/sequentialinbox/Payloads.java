@@ -59,7 +59,7 @@ final class Payloads {
             || (error.getCause() == null && Errors.isOneOf(error, KAFKA_ERROR));
     }
 
-    /** These report bad or truncated content with IOExceptions that a network could cause too, such as EOFException. */
+    /** These parsers report bad or truncated content with IOExceptions that a network could cause too, such as EOFException. */
     private static boolean isFromParser(Throwable error) {
         return Stream.of(error.getStackTrace()).limit(1).map(StackTraceElement::getClassName)
             .anyMatch(it -> it.startsWith("com.google.gson.") || it.startsWith("org.apache.avro."));

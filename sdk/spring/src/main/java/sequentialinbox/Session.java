@@ -35,7 +35,7 @@ final class Session implements TransactionSynchronization {
     private Patience.Wait wait;
     private long timesOutAt;
     private SQLException lostCommit;
-    // These are guarded by this object, because abort() must hit neither the connection's next user nor a COMMIT.
+    // This object guards these fields, because abort() must hit neither the connection's next user nor a COMMIT.
     private boolean isOurs;
     private boolean isCommitting;
 

@@ -76,7 +76,7 @@ final class WorkersLifecycle {
             && Objects.equals(ReflectionUtils.getField(it, one), ReflectionUtils.getField(it, other)));
     }
 
-    /** Those that should be alive. */
+    /** The workers that should be alive. */
     Stream<Workers> started() {
         return isRunning && isEnabled ? all.stream() : Stream.empty();
     }
@@ -113,7 +113,7 @@ final class WorkersLifecycle {
         return all.stream().anyMatch(it -> it.processor() == processor && it.isAlive());
     }
 
-    /** Those of every consumer with this name. */
+    /** The workers of every consumer with this name. */
     Stream<Workers> named(String consumer) {
         return all.stream().filter(it -> it.consumer().equals(consumer));
     }

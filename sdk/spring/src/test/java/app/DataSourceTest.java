@@ -26,6 +26,7 @@ import org.springframework.context.annotation.Primary;
 import org.springframework.core.env.Environment;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.jdbc.datasource.SingleConnectionDataSource;
@@ -65,6 +66,24 @@ class DataSourceTest extends WithApplication {
         } finally {
             second.drop();
         }
+    }
+
+    @Test
+    void aFailureIsRecordedIfAnEarlierQueryHasFixedTheIsolationLevel() {
+        var withTenant = new DelegatingDataSource(database.dataSource()) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                var connection = super.getConnection();
+                connection.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
+                connection.setAutoCommit(false);
+                connection.createStatement().execute("SELECT set_config('app.tenant', 'a', true)");
+                return connection;
+            }
+        };
+        var consumer = inboxOn(withTenant).consumer("fixed-level", message -> {
+            throw new IllegalStateException();
+        });
+        assertEquals(Inbox.Outcome.RETRY, consumer.process(message("a")));
     }
 
     @Test
