@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.10.0
-commit=612b1a3f96a5ce0bada3c9af07f4854dcc5dfb8c
+version=0.11.0
+commit=15fa2525bbc6270261642f3dfe06d7ad83c8d6de
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade
