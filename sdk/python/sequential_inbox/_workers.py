@@ -221,13 +221,15 @@ class Workers:
 
     def start_worker(self, start: Start, share: list[Delivery]) -> Job:
         def end(_: object) -> None:
+            permit.release()  # a task can be cancelled before it begins
             self.workers.remove(worker)
             self.wake.set()
             self.permit_wake.set()
 
         self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
         batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
-        job = start(self.work_on(worker, batches, self.permits[-1]))
+        permit = self.permits[-1]  # stays there until the job has it, so that shut_down() finds it otherwise
+        job = start(self.work_on(worker, batches, permit))
         self.permits.pop()
         job.add_done_callback(end)
         return job
