@@ -1,4 +1,4 @@
-//! The manual's pages for operators work with the roles of docs/production.md.
+//! The manual's queries for operators find what they should. `scripts/check/docs-sql.sh` checks their roles.
 
 use postgres::{Config, NoTls};
 
@@ -31,24 +31,109 @@ fn an_autoscaler_sees_a_message_that_was_put_during_the_last_handler() {
     });
 }
 
+/// Returns a query for the names of the manual's alerts.
+fn alerts() -> String {
+    let query = production("## Alerts");
+    let query = query.trim_end_matches([';', '\n']);
+    format!("SELECT name FROM ({query}) AS alert")
+}
+
 #[test]
-fn an_operator_can_follow_the_runbook() {
-    let page = manual("operating.md") + &manual("repairs.md");
+fn only_a_message_that_keeps_failing_raises_an_alert() {
+    const FAILING: &str = "sequential_inbox_oldest_failing_seconds";
+    let alerts = alerts() + " WHERE name ~ 'failing'";
+    let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
+    in_both_editions(|edition| {
+        for (declaration, context) in [("", "NULL"), (declaration, "'c'")] {
+            let session = &mut edition.session(&[declaration]);
+            let message = format!("'billing', 'm', {context}, 'x'");
+            let poll = "SELECT id FROM inbox_poll('billing', lease => '1 hour')";
+            let fail = format!("SELECT inbox_record_failure({message}, backoff => '0')");
+            let postpone = format!("SELECT inbox_postpone({message}, delay => '0')");
+            session.put(&message);
+            session.run("UPDATE sequenced_message SET created_at = now() - interval '11 minutes'");
+            for harmless in [&postpone, &postpone, &postpone, &fail, &fail] {
+                session.expect(harmless, "retry");
+                session.expect(&alerts, "");
+                session.expect(poll, "m");
+            }
+            session.expect(&fail, "retry");
+            session.expect(&alerts, FAILING);
+            session.expect(poll, "m");
+            session.expect(&alerts, FAILING);
+            // A dead letter has its own alert, and an operator's retry starts the count again.
+            session.dead_letter(&message);
+            session.expect(&alerts, "");
+            session.expect("SELECT inbox_retry(id) FROM inbox_messages", "t");
+            session.expect(&alerts, "");
+        }
+    });
+}
+
+#[test]
+fn missing_housekeeping_raises_an_alert() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[]);
+        session.expect(&alerts(), "housekeeping_not_run");
+        session.housekeep();
+        session.expect(&alerts(), "");
+        session.run("UPDATE inbox_housekeeping_status SET ran_at = ran_at - interval '16 minutes'");
+        session.expect(&alerts(), "housekeeping_not_run");
+    });
+}
+
+#[test]
+fn the_first_retry_of_the_manual_commits_each_context() {
+    let page = manual("operating.md");
+    let block = recipes(&page, "## Dead letters").next().unwrap();
+    // A block with COMMIT cannot share a query with another statement.
+    let retry = block.split_inclusive("END $$;").next().unwrap();
+    in_both_editions(|edition| {
+        let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
+        let operator = &mut edition.session(&[declaration]);
+        operator.dead_letter("'billing', '1', 'a', 'x'");
+        operator.dead_letter("'billing', '2', 'b', 'x'");
+        let handler = &mut Session::new(&operator.database);
+        handler.run("BEGIN; SELECT FROM sequence_instance WHERE context_id = 'b' FOR UPDATE");
+        operator.run("SET lock_timeout = '1s'");
+        operator.expect_error(retry, "55P03");
+        assert_eq!(operator.drain("billing"), "1");
+    });
+}
+
+#[test]
+fn a_payload_is_not_replaced_while_a_worker_has_the_old_one() {
+    let page = manual("repairs.md");
+    let replace = recipes(&page, "## Replace a payload").nth(1).unwrap();
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[]);
+        let message = "'billing', 'evt-9', NULL, 'old'";
+        let poll = "SELECT payload_text FROM inbox_poll('billing', lease => '1 hour')";
+        session.run(&format!(
+            "SELECT inbox_record_failure({message}, backoff => '0')"
+        ));
+        session.expect(poll, "old");
+        session.expect(replace, "");
+        session.dead_letter(message);
+        session.expect(replace, "t");
+        session.expect(poll, r#"{"amount": 12}"#);
+    });
+}
+
+#[test]
+fn an_operator_can_end_a_stuck_transaction() {
+    let page = manual("repairs.md");
     in_both_editions(|edition| {
         let operator = &mut edition.session(&[]);
         let name = operator.database.name().to_owned();
         let (role, service) = (format!("on_call_{name}"), format!("service_{name}"));
-        let roles = production("## Set up the database")
+        let roles = (production("## Set up the database") + &production("Then grant their access"))
             .replace("on_call", &role)
             .replace("billing_service", &service)
             .replace("exporter", &format!("exporter_{name}"));
         operator.run(&roles);
         operator.run(&format!("SET SESSION AUTHORIZATION {role}"));
-        let blocks = recipes(&page, "# Stuck messages");
-        // A block with COMMIT cannot share a query with another statement.
-        for statements in blocks.flat_map(|it| it.split_inclusive("END $$;")) {
-            operator.run(statements);
-        }
+        operator.run("SELECT inbox_declare_sequence('payments', ordering => 'arrival')");
 
         let mut config: Config = operator.database.dsn().parse().unwrap();
         let config = config.user(&service).application_name("stuck");
