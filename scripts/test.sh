@@ -106,7 +106,7 @@ checks_with_tools() {
 slow_inbox() {
     checks_with_tools
     general_path
-    suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- slow:: tools::
+    suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools::
 }
 
 services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
