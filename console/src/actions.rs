@@ -1,24 +1,27 @@
 //! What the buttons do: they call the functions for operators, and say what happened.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
 
 use axum::http::{Method, StatusCode};
 use futures_util::{StreamExt, future::ready, stream};
 use maud::{Markup, html};
-use tokio_postgres::Row;
+use tokio_postgres::{Error, Row};
 
 use crate::{
     database::{Filter, Session},
     layout::{Instead, describe, name, plural},
     log::Entry,
     pause,
-    queries::{CONTEXT, GAPS, QUEUE, SUCCESSORS},
+    queries::{CONTEXT, FORCE_OR_QUEUE, GAPS, QUEUE, REJECTED_IN_ORDER, SUCCESSORS},
     trials::{Trials, Tried},
 };
 
 /// A function for operators.
 pub(crate) struct Action {
-    /// The function's name without `inbox_`.
+    /// The name in forms and in the log. Except for `FORCE_IN_ORDER`, it is the function's, without `inbox_`.
     pub(crate) name: &'static str,
     pub(crate) button: &'static str,
     /// The same with a place for its targets.
@@ -48,6 +51,19 @@ impl Action {
     pub(crate) fn is_for_instance(&self) -> bool {
         self.statuses.is_empty()
     }
+
+    /// Returns whether a handler gets the messages afterwards.
+    fn runs_messages(&self) -> bool {
+        [RETRY.name, FORCE.name, FORCE_IN_ORDER.name].contains(&self.name)
+    }
+
+    /// Returns the SQL that changes the row `t`, and names the outcome.
+    fn call(&self) -> String {
+        match self.name {
+            name if name == FORCE_IN_ORDER.name => FORCE_OR_QUEUE.to_owned(),
+            name => format!("CASE WHEN inbox_{name}(t.id) THEN 'done' ELSE 'refused' END"),
+        }
+    }
 }
 
 pub(crate) const RETRY: Action = Action {
@@ -64,8 +80,18 @@ pub(crate) const FORCE: Action = Action {
     button: "Process out of order",
     sentence: "Process {} out of order",
     done: ("Forced", "message"),
-    warning: "Consumers process it now, even if its predecessors are missing.",
+    warning: "Consumers process it now, even if its predecessors are missing or have not run yet.",
     statuses: &["dead", "overdue", "retry", "waiting"],
+};
+
+/// What the buttons for several messages do instead of `FORCE`, after which they would overtake each other.
+pub(crate) const FORCE_IN_ORDER: Action = Action {
+    name: "force_in_order",
+    button: "Process anyway",
+    sentence: "Process {} anyway",
+    warning: "In each context, the first messages run without their missing predecessors, and the others \
+              follow in order. Missing positions are skipped, and rejected if they arrive later.",
+    ..FORCE
 };
 
 pub(crate) const SKIP: Action = Action {
@@ -77,7 +103,8 @@ pub(crate) const SKIP: Action = Action {
     statuses: &["dead", "overdue", "retry", "ready", "leased", "waiting"],
 };
 
-pub(crate) const FORCE_ALL: Action = Action {
+/// Deprecated: no page has this button, but scripts may send it. Use `FORCE_IN_ORDER`.
+const FORCE_ALL: Action = Action {
     name: "force_all",
     button: "Process all out of order",
     sentence: "Process all messages of {} out of order",
@@ -104,7 +131,15 @@ pub(crate) const CLOSE: Action = Action {
     statuses: &[],
 };
 
-const ACTIONS: [Action; 6] = [RETRY, FORCE, SKIP, FORCE_ALL, SKIP_GAP, CLOSE];
+const ACTIONS: [Action; 7] = [
+    RETRY,
+    FORCE,
+    FORCE_IN_ORDER,
+    SKIP,
+    FORCE_ALL,
+    SKIP_GAP,
+    CLOSE,
+];
 
 /// How long a request may go on. What is left then has not been changed.
 const LIMIT: Duration = Duration::from_secs(40);
@@ -120,10 +155,76 @@ fn field<'a>(form: &'a [(String, String)], name: &str) -> Option<&'a str> {
     Some(value)
 }
 
-/// Returns the id of each target.
+fn id(target: &str) -> Option<i64> {
+    target.split('/').next()?.parse().ok()
+}
+
 fn ids(targets: &[String]) -> Vec<i64> {
-    let ids = targets.iter().filter_map(|it| it.split('/').next());
-    ids.filter_map(|it| it.parse().ok()).collect()
+    targets.iter().filter_map(|it| id(it)).collect()
+}
+
+/// Says why the buttons for many messages leave out those without an id.
+pub(crate) fn left_out(number: i64) -> String {
+    format!(
+        "Bulk retries leave out {} without a usable id, which would run out of order, and again after a resend. \
+         Ask the producer to resend with ids before you skip.",
+        plural(number, "message")
+    )
+}
+
+/// What a button acts on.
+struct Selection {
+    targets: Vec<String>,
+    /// How many messages of the filter are left out.
+    without_id: i64,
+}
+
+async fn select(
+    session: &Session,
+    (action, target): (&Action, &str),
+    form: &[(String, String)],
+    filter: &Filter,
+    until: &str,
+) -> Result<Selection, Error> {
+    let is_trial = target == "first";
+    let mut without_id = 0;
+    let mut targets: Vec<String> = match target {
+        "all" if action.name == SKIP_GAP.name => {
+            let gaps = session.query(GAPS, &[&filter.name]).await?;
+            gaps.iter().map(|row| row.get(0)).collect()
+        }
+        "all" | "first" => {
+            let rows = session
+                .targets(filter, action.statuses, until, is_trial)
+                .await?;
+            let is_left_out = |row: &&Row| action.runs_messages() && row.get("lacks_id");
+            without_id = rows.iter().filter(is_left_out).count() as i64;
+            let others = rows.iter().filter(|row| !is_left_out(row));
+            others.map(|row| row.get("target")).collect()
+        }
+        "selected" => {
+            let selected = form.iter().filter(|(name, _)| name == "target");
+            // Forms of version 0.3.0 have several targets in one field.
+            selected
+                .flat_map(|(_, it)| it.split(' '))
+                .map(str::to_owned)
+                .collect()
+        }
+        _ => vec![target.to_owned()],
+    };
+    if action.runs_messages() {
+        // A context that has ended refuses a message whose predecessor is still a dead letter.
+        let rejected = session.query(REJECTED_IN_ORDER, &[&ids(&targets)]).await?;
+        let places: HashMap<i64, usize> = rejected.iter().map(|row| row.get(0)).zip(0..).collect();
+        targets.sort_by_cached_key(|it| places.get(&id(it)?));
+    }
+    if is_trial {
+        targets.truncate(TRIAL);
+    }
+    Ok(Selection {
+        targets,
+        without_id,
+    })
 }
 
 /// Does what a form asks for, and returns what has happened. Its button has the name of an action.
@@ -157,34 +258,13 @@ pub(crate) async fn act(
     };
     // What has changed since the question was asked was not meant.
     let until = field(form, "until").unwrap_or(&session.time);
-    let targets = match target {
-        "all" if action.name == SKIP_GAP.name => {
-            let gaps = session.query(GAPS, &[&filter.name]).await?;
-            gaps.iter().map(|row| row.get(0)).collect()
-        }
-        "all" => {
-            session
-                .targets(filter, action.statuses, until, false)
-                .await?
-        }
-        "first" => {
-            let all = session
-                .targets(filter, action.statuses, until, true)
-                .await?;
-            all.into_iter().take(TRIAL).collect()
-        }
-        "selected" => {
-            let selected = form.iter().filter(|(name, _)| name == "target");
-            // Forms of version 0.3.0 have several targets in one field.
-            selected
-                .flat_map(|(_, it)| it.split(' '))
-                .map(str::to_owned)
-                .collect()
-        }
-        _ => vec![target.to_owned()],
-    };
+    let Selection {
+        targets,
+        without_id,
+    } = select(session, (action, target), form, filter, until).await?;
+    let omission = (without_id > 0).then(|| left_out(without_id));
     if targets.is_empty() {
-        return Ok("No message is selected.".to_owned());
+        return Ok(omission.unwrap_or("No message is selected.".to_owned()));
     }
     if !action.is_safe() && field(form, "confirmed").is_none() {
         let details = details(session, action, &targets).await?;
@@ -218,7 +298,7 @@ pub(crate) async fn act(
         false => Vec::new(),
     };
     let entry = Entry::new(session, action.name, filter, &ids);
-    let outcomes = run(session, action, targets).await;
+    let outcomes = run(session, action, targets).await?;
     if is_trial {
         let is_done = |id| {
             ids.iter()
@@ -231,7 +311,9 @@ pub(crate) async fn act(
     {
         trials.end(filter);
     }
-    Ok(entry.end(summary(action, outcomes)))
+    let mut sentences = summary(action, outcomes);
+    sentences.extend(omission);
+    Ok(entry.end(sentences.join(" ")))
 }
 
 /// Names the targets of an action, and what happens next.
@@ -270,7 +352,7 @@ async fn details(
             @for row in &messages {
                 li {
                     strong { (name(row, "message_type")) " " (name(row, "idempotence_id")) }
-                    @if row.get::<_, Option<i64>>("sequence_instance_id").is_some() {
+                    @if row.get::<_, Option<&str>>("context_id").is_some() {
                         ", context " (name(row, "context_id"))
                     }
                     @if let Some(position) = row.get::<_, Option<i64>>("position") {
@@ -323,6 +405,12 @@ fn gap(context: &Row, queue: &[Row]) -> Markup {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
     Done,
+    /// The message was forced, and the missing positions before it were skipped.
+    PastGap,
+    /// The message waits for an earlier one.
+    Queued,
+    /// The message stays a dead letter, because forcing it would overtake an earlier one.
+    HeldBack,
     Refused,
     Stale,
     Failed(String),
@@ -330,14 +418,33 @@ enum Outcome {
 }
 
 impl Outcome {
+    fn of(result: Result<Option<String>, Error>) -> Self {
+        match result.as_ref().map(Option::as_deref) {
+            Ok(Some("done")) => Self::Done,
+            Ok(Some("past a gap")) => Self::PastGap,
+            Ok(Some("queued")) => Self::Queued,
+            Ok(Some("held back")) => Self::HeldBack,
+            Ok(Some(_)) => Self::Refused,
+            Ok(None) => Self::Stale,
+            Err(error) => Self::Failed(describe(error)),
+        }
+    }
+
     fn report(&self, action: &Action, number: usize) -> String {
         let (done, targets) = (action.done.0, action.count(number));
         let not_done = format!("{targets} could not be {}", done.to_lowercase());
         match self {
             Self::Done => format!("{done} {targets}."),
+            Self::PastGap => format!("{done} {targets} past a gap."),
+            Self::Queued => {
+                format!("{targets} will follow in order, unless another predecessor is missing.")
+            }
+            Self::HeldBack => format!(
+                "{targets} would overtake an earlier one. Repeat the action when that has run."
+            ),
             Self::Refused if action.name == RETRY.name => {
                 format!(
-                    "{not_done}. Fix the cause of the rejection, or use “Process out of order”. \
+                    "{not_done}. Fix the cause of the rejection, or use “Process anyway”. \
                      If two messages have one id, have this one sent with a new id, and skip it."
                 )
             }
@@ -351,32 +458,34 @@ impl Outcome {
 
 /// Changes each message in a transaction of its own, so that consumers wait only for a moment.
 /// Returns the outcomes in the order of the targets.
-async fn run(session: &Session, action: &Action, targets: Vec<String>) -> Vec<Outcome> {
+async fn run(
+    session: &Session,
+    action: &Action,
+    targets: Vec<String>,
+) -> Result<Vec<Outcome>, Error> {
     let total = targets.len();
+    // Calls of a prepared statement are sent at once, so they reach the server in the order of the targets.
+    let statement = session
+        .prepare(&action.call(), action.is_for_instance())
+        .await?;
     let change = async |target: String| {
-        let act = || session.act(action.name, action.is_for_instance(), &target);
-        let mut result = act().await;
-        if matches!(result, Ok(Some(false))) {
+        let act = || session.act(&statement, &target);
+        let mut outcome = Outcome::of(act().await);
+        if matches!(outcome, Outcome::Refused | Outcome::HeldBack) {
             // Either its state does not allow this, or it changed while the call waited for its lock.
-            result = act().await;
+            outcome = Outcome::of(act().await);
         }
-        match result {
-            Ok(Some(true)) => Outcome::Done,
-            Ok(Some(false)) => Outcome::Refused,
-            Ok(None) => Outcome::Stale,
-            Err(error) => Outcome::Failed(describe(&error)),
-        }
+        outcome
     };
     let start = Instant::now();
     let in_time = stream::iter(targets).take_while(|_| ready(start.elapsed() < LIMIT));
     let mut results: Vec<_> = in_time.map(change).buffered(20).collect().await;
     results.resize(total, Outcome::TimedOut);
-    results
+    Ok(results)
 }
 
-fn summary(action: &Action, mut outcomes: Vec<Outcome>) -> String {
+fn summary(action: &Action, mut outcomes: Vec<Outcome>) -> Vec<String> {
     outcomes.sort_unstable();
     let groups = outcomes.chunk_by(|one, other| one == other);
-    let sentences = groups.map(|it| it[0].report(action, it.len()));
-    sentences.collect::<Vec<_>>().join(" ")
+    groups.map(|it| it[0].report(action, it.len())).collect()
 }

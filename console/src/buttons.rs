@@ -33,7 +33,7 @@ pub(crate) fn button_for_all(action: &Action, number: i64, about: &str) -> Marku
     labelled(action, &action.applied_to(&targets), "all", about)
 }
 
-/// A retry that may crash a process again.
+/// A retry that may crash a process again, or run a message twice.
 pub(crate) fn retry_anyway(targets: &str, target: &str, about: &str) -> Markup {
     let text = format!("{} anyway", RETRY.applied_to(targets));
     styled("final", &RETRY, &text, target, about)
@@ -41,6 +41,7 @@ pub(crate) fn retry_anyway(targets: &str, target: &str, about: &str) -> Markup {
 
 /// The failed messages that match the filter in the URL of a form.
 pub(crate) struct Failed {
+    /// How many a retry of all takes, so without those that lack an id.
     pub(crate) number: i64,
     /// How many of them have crashed a process.
     pub(crate) poison: i64,
@@ -66,7 +67,7 @@ impl Failed {
         };
         html! {
             @if has_trial { (retry(for_trial, &format!("Retry {TRIAL} first"), "first")) }
-            @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else {
+            @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else if self.number > 0 {
                 (retry(for_all, &RETRY.applied_to(all), "all"))
             }
         }

@@ -6,10 +6,10 @@ use maud::{Markup, html};
 use tokio_postgres::{Error, Row};
 
 use crate::{
-    actions::{FORCE, SKIP, SKIP_GAP},
+    actions::{FORCE_IN_ORDER, SKIP, SKIP_GAP, left_out},
     buttons::{Failed, button_for_all},
     database::{Filter, Session},
-    layout::{Page, age, awaited, grouped, name, plural, time},
+    layout::{Page, age, awaited, example, grouped, name, plural, time},
     links::{link, list, on_overview},
     queries::{BEGAN, FAILURES, GROUPED, LISTED},
     trials::{Report, Results, Trials, Verdict},
@@ -29,6 +29,8 @@ struct Card {
     title: Markup,
     /// Whose messages these are, what waits for them, and since when.
     facts: Markup,
+    /// The paragraphs below the facts.
+    notes: Markup,
     repair: Markup,
     /// How the newest trial went.
     trial: Option<Markup>,
@@ -39,7 +41,7 @@ impl Card {
         html! {
             li.(self.status) {
                 p.count { strong { (grouped(self.number)) } " " (self.noun) }
-                div { h3 { (self.title) } p.facts { (self.facts) } }
+                div { h3 { (self.title) } p.facts { (self.facts) } (self.notes) }
                 div.repair { (self.repair) }
                 @if let Some(trial) = &self.trial { (trial) }
             }
@@ -200,24 +202,28 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
                 @if session.may_act { (repair(row, &filter, &title, verdict)) }
             }
         },
+        notes: html! {
+            @if !is_folded && !is_poison { (example(row, &title)) }
+            @if let number @ 1.. = row.get::<_, i64>("without_id") { p.facts { (left_out(number)) } }
+        },
         trial: None,
     }
 }
 
 /// The buttons for the messages that have failed with one error.
 fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> Markup {
-    let (number, poison) = (row.get("messages"), row.get("poison"));
+    let (number, poison): (i64, i64) = (row.get("messages"), row.get("poison"));
     let failed = Failed {
-        number,
+        number: number - row.get::<_, i64>("without_id"),
         poison,
         verdict,
     };
     let is_dead = filter.status == "dead";
     html! {
         form method="post" action=(on_overview(filter)) {
-            // A retry does not help a message that its sequence has rejected.
             @if is_dead && row.get("are_rejected") {
-                (button_for_all(&FORCE, number, about))
+                @if row.get("can_retry") { (failed.buttons(about)) }
+                (button_for_all(&FORCE_IN_ORDER, number, about))
             } @else if !is_dead && poison == 0 {
                 (failed.buttons_for(&format!("{} now", grouped(number)), about))
             } @else {
@@ -272,6 +278,7 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
                 form method="post" action=(on_overview(&filter)) { (button_for_all(&SKIP_GAP, number, sequence)) }
             }
         },
+        notes: html! {},
         trial: None,
     })
 }
@@ -304,6 +311,7 @@ fn unfetched(row: &Row, blocked: &[Row]) -> Card {
             " · due for " (time(row.get("ready_since")))
         },
         repair: html! { a.button href=(list(status, "", row.get("name"))) { "Show what is due" } },
+        notes: html! {},
         trial: None,
     }
 }

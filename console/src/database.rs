@@ -2,6 +2,8 @@
 
 use std::{
     collections::HashMap,
+    ops::Not,
+    slice,
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
@@ -12,13 +14,15 @@ use deadpool::{
     managed::{Object, Pool, PoolError},
 };
 use serde::{Deserialize, Serialize};
-use tokio_postgres::{Config, Error, Row, config::SslMode, error::DbError, types::ToSql};
+use tokio_postgres::{
+    Config, Error, Row, Statement, config::SslMode, error::DbError, types::ToSql,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{
     connection::Connector,
     options::Options,
-    queries::{CLAIMED, FILTER, NAMES, PACKED, PAYLOADS, PROCESSED, RIGHTS, STORED, WRITES},
+    queries::{CLAIMED, FILTER, KNOWN, NAMES, PACKED, PAYLOADS, PROCESSED, RIGHTS, STORED, WRITES},
     rates::{Meter, Numbers, Rates},
 };
 
@@ -58,17 +62,22 @@ pub(crate) struct Filter {
     pub(crate) context: i64,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) search: String,
+    /// Whether `search` is a whole context or message id. Forms carry this along, so that a button does not
+    /// turn to similar ids when the exact one has been processed meanwhile.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) exact: bool,
 }
 
-/// Returns a LIKE pattern for a search: its words in their order, whatever is between them.
+/// Returns a regular expression for a search: its words in a row, with any punctuation between them.
 pub(crate) fn pattern(search: &str) -> String {
     let search = search.to_lowercase();
     let words = search.split(|it: char| !it.is_alphanumeric());
     let words: Vec<_> = words.filter(|it| !it.is_empty()).collect();
-    if words.is_empty() {
-        return String::new();
+    if words.is_empty() && !search.is_empty() {
+        // After this prefix, PostgreSQL takes the rest literally.
+        return format!("***={search}");
     }
-    format!("%{}%", words.join("%"))
+    words.join(r"[^[:alnum:]\u0001]+")
 }
 
 type Rows = Result<Vec<Row>, Error>;
@@ -241,8 +250,22 @@ impl Session {
         self.query(&sql, parameters).await
     }
 
+    /// Makes the search of a filter exact if the inbox knows a context or a message of that id.
+    pub(crate) async fn narrow(&self, mut filter: Filter) -> Result<Filter, Error> {
+        filter.search = filter.search.trim().to_owned();
+        let search = &filter.search;
+        if !filter.exact && !search.is_empty() {
+            filter.exact = !self.query(KNOWN, &[search]).await?.is_empty()
+                || !self.processed(slice::from_ref(search)).await?.is_empty();
+        }
+        Ok(filter)
+    }
+
     async fn filtered(&self, sql: &str, filter: &Filter, more: &[&(dyn ToSql + Sync)]) -> Rows {
-        let search = pattern(&filter.search);
+        let search = match filter.exact {
+            true => filter.search.clone(),
+            false => pattern(&filter.search),
+        };
         let mut parameters: Vec<&(dyn ToSql + Sync)> = vec![
             &filter.name,
             &filter.message_type,
@@ -250,6 +273,7 @@ impl Session {
             &filter.context,
             &search,
             &filter.kind,
+            &filter.exact,
         ];
         parameters.extend(more);
         self.query(sql, &parameters).await
@@ -263,7 +287,8 @@ impl Session {
             ..filter.clone()
         };
         let sql = format!(
-            "SELECT m.message_type, e.status, e.flag, count(*), count(*) FILTER (WHERE e.is_poison) AS poison
+            "SELECT m.message_type, e.status, e.flag, count(*), count(*) FILTER (WHERE e.is_poison) AS poison,
+                 count(*) FILTER (WHERE e.lacks_id) AS without_id
              {FILTER} GROUP BY 1, 2, 3 ORDER BY 1"
         );
         self.filtered(&sql, &filter, &[]).await
@@ -273,8 +298,9 @@ impl Session {
     pub(crate) async fn groups(&self, filter: &Filter) -> Rows {
         let sql = format!(
             "SELECT m.message_type, e.error, count(*), max(m.state_changed_at) AS time,
-                 count(*) FILTER (WHERE e.is_poison) AS poison
-             {FILTER} AND $7 IN (e.status, e.flag)
+                 count(*) FILTER (WHERE e.is_poison) AS poison, count(*) FILTER (WHERE e.lacks_id) AS without_id,
+                 min(e.headline) AS example
+             {FILTER} AND $8 IN (e.status, e.flag)
              GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT 20"
         );
         self.filtered(&sql, filter, &[&filter.status]).await
@@ -289,10 +315,10 @@ impl Session {
     ) -> Result<(Vec<Row>, Option<String>), Error> {
         let sql = format!(
             "SELECT m.id, concat_ws('/', e.place, m.id) {FILTER}
-               AND $7 IN ('', e.status, e.flag)
-               AND ((e.place, m.id) > (nullif(split_part($8, '/', 1), '')::numeric,
-                   nullif(split_part($8, '/', 2), '')::bigint)) IS NOT FALSE
-             ORDER BY e.place, m.id LIMIT $9"
+               AND $8 IN ('', e.status, e.flag)
+               AND ((e.place, m.id) > (nullif(split_part($9, '/', 1), '')::numeric,
+                   nullif(split_part($9, '/', 2), '')::bigint)) IS NOT FALSE
+             ORDER BY e.place, m.id LIMIT $10"
         );
         let limit = PAGE as i64 + 1;
         let found = self
@@ -333,7 +359,7 @@ impl Session {
         self.query(&sql, &[&instance]).await
     }
 
-    /// Returns all messages of a filter that have one of these states, as targets of an action.
+    /// Returns all messages of a filter that have one of these states, each with its `target` and `lacks_id`.
     /// Those that have changed after a time are left out, and from a trial also poison messages.
     pub(crate) async fn targets(
         &self,
@@ -341,22 +367,20 @@ impl Session {
         statuses: &[&str],
         until: &str,
         is_trial: bool,
-    ) -> Result<Vec<String>, Error> {
+    ) -> Rows {
         let sql = format!(
-            "SELECT concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) {FILTER}
-               AND e.status = ANY ($7) AND $8 IN ('', e.status, e.flag)
-               AND (extract(epoch FROM m.state_changed_at) <= nullif($9, '')::numeric) IS NOT FALSE
-               AND NOT ($10 AND e.is_poison)
+            "SELECT concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target, e.lacks_id {FILTER}
+               AND e.status = ANY ($8) AND $9 IN ('', e.status, e.flag)
+               AND (extract(epoch FROM m.state_changed_at) <= nullif($10, '')::numeric) IS NOT FALSE
+               AND NOT ($11 AND e.is_poison)
              ORDER BY m.id"
         );
-        let rows = self
-            .filtered(
-                &sql,
-                filter,
-                &[&statuses, &filter.status, &until, &is_trial],
-            )
-            .await?;
-        Ok(rows.iter().map(|row| row.get(0)).collect())
+        self.filtered(
+            &sql,
+            filter,
+            &[&statuses, &filter.status, &until, &is_trial],
+        )
+        .await
     }
 
     /// Returns payloads and headers as text, by message id. They are hidden unless somebody has
@@ -377,15 +401,12 @@ impl Session {
         Ok(rows.iter().map(|row| (row.get(0), text(row))).collect())
     }
 
-    /// Calls `inbox_<function>` for a message or an instance. The target is its id, with the time of a
-    /// message's last change or the state of an instance. Returns `None` if that is different now, and
-    /// `false` if the change is not possible.
-    pub(crate) async fn act(
+    /// Prepares an expression for `act`. Its row `t` is a message or an instance.
+    pub(crate) async fn prepare(
         &self,
-        function: &str,
+        call: &str,
         is_for_instance: bool,
-        target: &str,
-    ) -> Result<Option<bool>, Error> {
+    ) -> Result<Statement, Error> {
         let (table, version) = match is_for_instance {
             true => ("sequence_instance", "t.state, t.next_position"),
             false => (
@@ -394,14 +415,23 @@ impl Session {
             ),
         };
         let sql = format!(
-            "SELECT inbox_{function}(t.id) FROM {table} t
+            "SELECT {call} FROM {table} t
              WHERE t.id = split_part($1, '/', 1)::bigint AND concat_ws('/', t.id, {version}) = $1"
         );
-        let statement = self.connection.client.prepare_cached(&sql).await?;
+        self.connection.client.prepare_cached(&sql).await
+    }
+
+    /// Runs a prepared call. The target is an id, with the time of a message's last change or the state of
+    /// an instance. Returns `None` if that is different now.
+    pub(crate) async fn act(
+        &self,
+        statement: &Statement,
+        target: &str,
+    ) -> Result<Option<String>, Error> {
         let row = self
             .connection
             .client
-            .query_opt(&statement, &[&target])
+            .query_opt(statement, &[&target])
             .await?;
         Ok(row.map(|row| row.get(0)))
     }

@@ -131,6 +131,13 @@ pub(crate) fn name(row: &Row, column: &str) -> Markup {
     html! { bdi { (row.get::<_, Option<&str>>(column).unwrap_or_default()) } }
 }
 
+/// One real error of a group, unless the group's `title` hides nothing of it.
+pub(crate) fn example(row: &Row, title: &str) -> Markup {
+    html! {
+        @if row.get::<_, &str>("example") != title { p.facts.short { "For example: " (name(row, "example")) } }
+    }
+}
+
 /// Lists what something waits for: message types, a position or, with arrival ordering, a message
 /// such as `message 17`.
 pub(crate) fn awaited(causes: Vec<&str>) -> Markup {

@@ -67,7 +67,7 @@ async fn main() -> anyhow::Result<()> {
     println!("http://{}", listener.local_addr()?);
     let router = Router::new()
         .route("/", get(overview::overview).post(overview::overview))
-        .route("/contexts", get(pages::search))
+        .route("/contexts", get(pages::search).post(pages::search))
         .route("/contexts/{id}", get(pages::context).post(pages::context))
         .route("/messages", get(messages::list).post(messages::list))
         .route(

@@ -13,11 +13,12 @@ use serde::Deserialize;
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{FORCE, RETRY, SKIP, act},
+    actions::{FORCE_IN_ORDER, RETRY, SKIP, act, left_out},
     buttons::{Failed, button_for_all},
     database::{Console, Filter, Session},
     layout::{
-        Fields, Instead, Page, address, cell, grouped, head, name, number, page, plural, time,
+        Fields, Instead, Page, address, cell, example, grouped, head, name, number, page, plural,
+        time,
     },
     links::link,
     pause::banners,
@@ -70,15 +71,16 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row], results: &Res
                     th scope="row" { (name(row, "message_type")) }
                     td {
                         a.short href=(link(&group)) { (name(row, "error")) }
+                        (example(row, row.get("error")))
                         @if let Some(trial) = &trial { (trial.render()) }
                     }
                     (number("Messages", &filter.status, row.get("count"), None))
                     (cell("Newest", time(row.get("time"))))
                     td.right.actions { @if session.may_act {
                         form method="post" action=(link(&group)) {
-                            @let (number, poison) = (row.get("count"), row.get("poison"));
+                            @let [number, poison, without_id] = ["count", "poison", "without_id"].map(|it| row.get::<_, i64>(it));
                             @let verdict = trial.as_ref().map(Report::verdict);
-                            (Failed { number, poison, verdict }.buttons(row.get("error")))
+                            (Failed { number: number - without_id, poison, verdict }.buttons(row.get("error")))
                             (button_for_all(&SKIP, number, row.get("error")))
                         }
                     } }
@@ -143,19 +145,26 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
             @let all = Filter { status: filter.status.clone(), ..Filter::default() };
             @if *filter != all { a href=(link(&all)) { "Clear filter" } }
         }
+        @if !filter.search.is_empty() {
+            p.facts {
+                @if filter.exact { "Only the context or message with exactly this id is selected." }
+                @else { "No context or message has exactly this id, so all that contain the text are selected." }
+            }
+        }
     }
 }
 
 fn bulk_actions(filter: &Filter, counts: &[Row], verdict: Option<Verdict>) -> Markup {
-    let [number, poison] = ["count", "poison"].map(|it| sum(it, filter, counts, RETRY.statuses));
+    let [failed, poison, without_id] =
+        ["count", "poison", "without_id"].map(|it| sum(it, filter, counts, RETRY.statuses));
+    let stuck = count(filter, counts, FORCE_IN_ORDER.statuses) - without_id;
     html! {
         form.buttons method="post" action=(link(filter)) {
             "All matching messages: "
-            @if number > 0 { (Failed { number, poison, verdict }.buttons("")) }
-            @for action in [FORCE, SKIP] {
-                @let number = count(filter, counts, action.statuses);
-                @if number > 0 { (button_for_all(&action, number, "")) }
-            }
+            (Failed { number: failed - without_id, poison, verdict }.buttons(""))
+            @if stuck > 0 { (button_for_all(&FORCE_IN_ORDER, stuck, "")) }
+            (button_for_all(&SKIP, count(filter, counts, SKIP.statuses), ""))
+            @if without_id > 0 { span.facts { (left_out(without_id)) } }
             @if poison > 0 { span.poison { "Includes " (plural(poison, "message")) " that crashed a process." } }
         }
     }
@@ -185,11 +194,12 @@ pub(crate) async fn list(
     Extension(console): Extension<Console>,
     Extension(trials): Extension<Trials>,
     method: Method,
-    Query(mut filter): Query<Filter>,
+    Query(filter): Query<Filter>,
     Query(Start { mut after }): Query<Start>,
     Form(form): Fields,
 ) -> Page {
     let session = console.open().await?;
+    let mut filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
     // When an action has emptied a group, the operator wants to see the remaining ones.
     if !notice.is_empty()

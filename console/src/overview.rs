@@ -11,7 +11,7 @@ use crate::{
     layout::{Fields, Page, address, cell, grouped, head, number, page, time},
     links::list,
     pause::{banners, switch},
-    queries::{BLOCKED, OWNERS},
+    queries::{BLOCKED, NO_HOUSEKEEPING, OWNERS},
     rates::{Numbers, Rates},
     table::LISTS,
     trials::Trials,
@@ -87,6 +87,24 @@ fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
     }
 }
 
+/// Warns if housekeeping does not run.
+async fn housekeeping(session: &Session) -> Page {
+    Ok(html! {
+        @for row in &session.query(NO_HOUSEKEEPING, &[]).await? {
+            div.banner.waiting { p {
+                strong {
+                    @match row.get(0) {
+                        None => "Housekeeping has never run.",
+                        last => { "Housekeeping last ran " (time(last)) " ago." },
+                    }
+                }
+                " Without it, nothing expires and the tables grow. Schedule "
+                code { "CALL inbox_run_housekeeping()" } " every minute, or find out why the job fails."
+            } }
+        }
+    })
+}
+
 /// The filter only says what a button acts on.
 pub(crate) async fn overview(
     Extension(console): Extension<Console>,
@@ -96,6 +114,7 @@ pub(crate) async fn overview(
     Form(form): Fields,
 ) -> Page {
     let session = console.open().await?;
+    let filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
     let owners = session.query(OWNERS, &[]).await?;
     let blocked = session.query(BLOCKED, &[]).await?;
@@ -104,6 +123,7 @@ pub(crate) async fn overview(
         (address("/"))
         h1.unseen { "Overview" }
         (banners(&session, "").await?)
+        (housekeeping(&session).await?)
         (totals(&owners, &blocked, rates.writes.as_ref()))
         (causes(&session, &trials, &owners, &blocked).await?)
         h2 { "Consumers" }

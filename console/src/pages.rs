@@ -14,8 +14,8 @@ use serde::Deserialize;
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{CLOSE, FORCE_ALL, RETRY, SKIP_GAP, act, missing_positions},
-    buttons::{Failed, button, labelled},
+    actions::{CLOSE, FORCE_IN_ORDER, RETRY, SKIP_GAP, act, missing_positions},
+    buttons::{Failed, labelled},
     database::{Console, Filter, PAGE, pattern},
     layout::{
         Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
@@ -58,40 +58,62 @@ pub(crate) struct Search {
     skip: i64,
 }
 
-/// Finds contexts and messages. If there is only one answer, its page is opened.
+/// Says what it means that no context or message has exactly the id that was searched for.
+fn no_exact_match(has_similar: bool) -> Markup {
+    html! {
+        p.answer {
+            @if has_similar { "No exact match. These results contain the text, apart from case and punctuation." }
+            @else { "Nothing with this context or id is stuck." }
+        }
+        p {
+            "A context may have been processed and still not be found: with arrival ordering, finished contexts "
+            "leave no record. To check a message, search for its whole id, which is kept for the retention."
+        }
+    }
+}
+
+/// Finds contexts and messages. If the only answer is an exact match, its context is opened.
 pub(crate) async fn search(
     Extension(console): Extension<Console>,
+    Extension(trials): Extension<Trials>,
+    method: Method,
     Query(Search { search, skip }): Query<Search>,
+    Form(form): Fields,
 ) -> Result<Response, Instead> {
     let session = console.open().await?;
     let search = search.trim();
-    let open = |id: i64| Ok(Redirect::to(&format!("/contexts/{id}")).into_response());
-    if let [row] = &session.query(EXACT, &[&search]).await?[..] {
-        return open(row.get("id"));
-    }
-    let contexts = session.contexts(FOUND, &[&pattern(search), &skip]).await?;
     let filter = Filter {
         search: search.to_owned(),
         kind: "consumer".to_owned(),
         ..Filter::default()
     };
+    let filter = session.narrow(filter).await?;
+    let notice = act(&session, &trials, method, &form, &filter).await?;
+    let contexts = match filter.exact {
+        true => session.contexts(EXACT, &[&search, &skip]).await?,
+        false => session.contexts(FOUND, &[&pattern(search), &skip]).await?,
+    };
     let (mut messages, more) = session.page(&filter, "").await?;
+    // The page of a context lacks the messages that are stored outside of it, such as those without an id.
+    let is_only = filter.exact && messages.is_empty() && skip == 0;
     let ids = [
         search.to_owned(),
         search.to_lowercase(),
         search.to_uppercase(),
     ];
     messages.extend(session.processed(&ids).await?);
-    if let ([row], true) = (&contexts[..], messages.is_empty() && skip == 0) {
-        return open(row.get("id"));
+    if let [row] = &contexts[..]
+        && is_only
+        && notice.is_empty()
+        && (messages.is_empty() || row.get::<_, &str>("context_id") == search)
+    {
+        let id: i64 = row.get("id");
+        return Ok(Redirect::to(&format!("/contexts/{id}")).into_response());
     }
     let shown = &contexts[..contexts.len().min(PAGE)];
     let content = html! {
         h1 { "Search for “" bdi { (search) } "”" }
-        @if contexts.is_empty() && messages.is_empty() {
-            p.answer { "No results: it never arrived, or its retention has expired." }
-            p { "The search ignores case, spaces and punctuation." }
-        }
+        @if !filter.exact { (no_exact_match(!contexts.is_empty() || !messages.is_empty())) }
         @if !shown.is_empty() {
             h2 { "Contexts" }
             (context_table(shown))
@@ -110,16 +132,21 @@ pub(crate) async fn search(
             }
         }
     };
-    Ok(page(Some(&session), "Search", "", content).into_response())
+    Ok(page(Some(&session), "Search", &notice, content).into_response())
 }
 
-/// The buttons of an open context, the safest first. Each one is only there if it has an effect.
-fn repairs(context: &Row, messages: &[Row], verdict: Option<Verdict>) -> Markup {
+/// The buttons of a context, the safest first. Each one is only there if it has an effect.
+fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdict>) -> Markup {
     let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
     let target = context.get("target");
     let can_retry =
         |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
     let poison = messages.iter().filter(|row| row.get("is_poison")).count() as i64;
+    let is_open = context.get::<_, &str>("state") == "OPEN";
+    let lacks_predecessor = types
+        .iter()
+        .any(|row| row.get::<_, &str>("status") == "missing")
+        || messages.iter().any(|row| row.get("rejected"));
     let close = match waiting {
         0 => CLOSE.button.to_owned(),
         _ => format!("Close and dead-letter {}", plural(waiting, "message")),
@@ -129,11 +156,13 @@ fn repairs(context: &Row, messages: &[Row], verdict: Option<Verdict>) -> Markup 
             @if messages.iter().any(can_retry) {
                 (Failed { number: failed, poison, verdict }.buttons_for(&plural(failed, "failed message"), ""))
             }
-            @if let Some(positions) = missing_positions(context) {
+            @if let Some(positions) = missing_positions(context).filter(|_| is_open) {
                 (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))
             }
-            @if waiting > 0 { (button(&FORCE_ALL, target, "")) }
-            (labelled(&CLOSE, &close, target, ""))
+            @if lacks_predecessor {
+                (labelled(&FORCE_IN_ORDER, &FORCE_IN_ORDER.applied_to(&plural(waiting + failed, "message")), "all", ""))
+            }
+            @if is_open { (labelled(&CLOSE, &close, target, "")) }
         }
     }
 }
@@ -180,7 +209,7 @@ pub(crate) async fn context(
         } @else {
             div { (order(&types)) }
         }
-        @if session.may_act && state == "OPEN" { (repairs(context, &messages, trial.as_ref().map(Report::verdict))) }
+        @if session.may_act { (repairs(context, &types, &messages, trial.as_ref().map(Report::verdict))) }
         @if let Some(trial) = &trial { (trial.render()) }
         @if !messages.is_empty() {
             h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }

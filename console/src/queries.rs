@@ -17,6 +17,79 @@ macro_rules! is_poison {
     };
 }
 
+/// Whether the row `m` is a dead letter under a substitute id, because its own was missing or unusable.
+macro_rules! lacks_id {
+    () => {
+        "(m.status = 'dead' AND m.idempotence_id ^@ 'invalid:' AND length(m.idempotence_id) = 72)"
+    };
+}
+
+/// The context of the row `m`, also if the message is invalid and stored outside of it.
+macro_rules! context {
+    () => {
+        "coalesce(m.context_id, (SELECT c.invalid ->> 'context' FROM sequenced_message c WHERE c.id = m.id))"
+    };
+}
+
+/// Whether one of these fields matches a result of `database::pattern`, which never spans the separator.
+#[rustfmt::skip]
+macro_rules! contains {
+    ($pattern:literal, $($fields:expr),+) => { concat!(
+        r"lower(concat_ws(E'\x01', ", $($fields),+, r#") COLLATE "default") ~ "#, $pattern) };
+}
+
+/// Whether the release condition of the row `m` holds for the types that are processed, ready or waiting:
+/// those with a claim. Each row of `proof` lists the conditions that are still open on one way through the
+/// alternatives.
+macro_rules! condition_holds {
+    () => {
+        "EXISTS (
+            WITH RECURSIVE proof (goals) AS (
+                SELECT CASE WHEN t.release_condition IS NULL THEN '[]' ELSE jsonb_build_array(t.release_condition) END
+                FROM sequence_message_type t WHERE t.message_type = m.message_type
+                UNION
+                SELECT step.goals || (p.goals - 0)
+                FROM proof p CROSS JOIN LATERAL (
+                    SELECT p.goals -> 0 -> 'and' WHERE p.goals -> 0 ? 'and'
+                    UNION ALL SELECT jsonb_build_array(jsonb_array_elements(p.goals -> 0 -> 'or'))
+                    UNION ALL SELECT '[]' WHERE EXISTS (
+                        SELECT FROM sequential_inbox_idempotence c
+                        WHERE c.sequence_instance_id = m.sequence_instance_id
+                          AND (c.message_type = p.goals -> 0 ->> 'predecessor') IS TRUE)) AS step (goals))
+            SELECT FROM proof WHERE goals = '[]')"
+    };
+}
+
+/// Whether its sequence has rejected the row `m`, and a retry would not change that. In a context that has
+/// ended, a retry works once the predecessor has come.
+#[rustfmt::skip]
+macro_rules! stays_rejected {
+    () => { concat!("
+        CASE m.rejected_because WHEN 'instance_ended' THEN (
+            SELECT CASE d.ordering
+                WHEN 'conditions' THEN ", condition_holds!(), "
+                WHEN 'position' THEN m.position = i.next_position OR EXISTS (
+                    SELECT FROM sequenced_message p
+                    WHERE p.sequence_instance_id = i.id AND p.position = m.position - 1
+                      AND (p.state = 'WAITING' OR p.state = 'READY' AND p.position = i.next_position))
+                ELSE true
+            END
+            FROM sequence_instance i JOIN sequence_type d USING (name) WHERE i.id = m.sequence_instance_id) IS NOT TRUE
+        ELSE m.rejected_because IS NOT NULL END") };
+}
+
+/// The types that come before that of the row `t`, directly or through others.
+macro_rules! earlier_types {
+    () => {
+        "ARRAY(
+            WITH RECURSIVE earlier (type) AS (
+                SELECT unnest(d.predecessors) FROM sequence_message_type d WHERE d.message_type = t.message_type
+                UNION
+                SELECT unnest(d.predecessors) FROM earlier e JOIN sequence_message_type d ON d.message_type = e.type)
+            SELECT type FROM earlier)"
+    };
+}
+
 /// The start of the first line of the error of the row `m`. It is never empty, which in a filter means
 /// all errors.
 #[rustfmt::skip]
@@ -83,7 +156,9 @@ macro_rules! derived {
                 AND (m.forgiven_attempts = 0 OR m.attempts > m.forgiven_attempts) THEN 'retrying'
         END AS flag,
         ", error_group!(), " AS error,
+        ", headline!(200), " AS headline,
         ", is_poison!(), " AS is_poison,
+        ", lacks_id!(), " AS lacks_id,
         CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
             * extract(epoch FROM m.state_changed_at) AS place) AS e") };
 }
@@ -151,6 +226,11 @@ pub(crate) const WRITES: &str = "
 pub(crate) const PAUSED: &str = "
     SELECT p.consumer, p.paused_at FROM inbox_paused_consumer p WHERE $1 IN ('', p.consumer) ORDER BY 2, 1";
 
+/// A row if housekeeping is overdue, with the limit of the alert in `monitoring/alerts.yml`.
+pub(crate) const NO_HOUSEKEEPING: &str = "
+    SELECT last_housekeeping_at FROM inbox_settings
+    WHERE last_housekeeping_at IS NULL OR last_housekeeping_at < now() - interval '15 minutes'";
+
 /// The contexts with waiting messages, as `c`. The `cause` is `gap`, `failure`, `missing` for a
 /// predecessor that has not arrived, or NULL if the messages are only a backlog.
 macro_rules! waiting_contexts {
@@ -210,8 +290,9 @@ pub(crate) const FAILURES: &str = concat!("
         SELECT m.name, CASE e.status WHEN 'dead' THEN 'dead' ELSE e.flag END AS status,
             CASE WHEN $1 THEN e.error ELSE '' END AS error,
             m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
-            min(", headline!(200), ") AS first, max(", headline!(200), ") AS last,
-            count(*) FILTER (WHERE e.is_poison) AS poison,
+            min(e.headline) AS first, max(e.headline) AS last,
+            count(*) FILTER (WHERE e.is_poison) AS poison, count(*) FILTER (WHERE e.lacks_id) AS without_id,
+            bool_or(m.invalid OR NOT $1 OR NOT ", stays_rejected!(), ") AS can_retry,
             bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid,
             array_agg(m.id) FILTER (WHERE $1) AS ids
         FROM inbox_messages m ", derived!(), "
@@ -224,6 +305,7 @@ pub(crate) const FAILURES: &str = concat!("
                 WHEN $1 THEN f.error
                 ELSE 'Various errors, too many to group. Search them.'
             END AS title,
+            min(f.first) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected AND NOT f.has_invalid) AS are_rejected,
             count(*) FILTER (WHERE w.waiting > 0) AS contexts, sum(w.waiting)::bigint AS waiting
@@ -243,6 +325,7 @@ pub(crate) const FAILURES: &str = concat!("
         FROM sized s),
     shown AS (
         SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
+            min(f.example) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
             sum(f.waiting)::bigint AS waiting, count(*) OVER () AS cards
@@ -315,27 +398,86 @@ pub(crate) const LISTED: &str =
 
 /// The contexts that a search finds by their own id, or by that of a message. Those with messages
 /// that are not processed come first.
-pub(crate) const FOUND: &str = "
+#[rustfmt::skip]
+pub(crate) const FOUND: &str = concat!("
     WITH stuck AS MATERIALIZED (
         SELECT DISTINCT m.sequence_instance_id AS id, m.context_id COLLATE \"C\" AS context_id
         FROM inbox_messages m
-        WHERE m.sequence_instance_id IS NOT NULL AND lower(concat_ws(' ',
-            m.name, m.context_id, m.message_type, m.idempotence_id) COLLATE \"default\") LIKE $1)
+        WHERE m.sequence_instance_id IS NOT NULL
+          AND ", contains!("$1", "m.name, m.context_id, m.message_type, m.idempotence_id"), ")
     SELECT f.id, row_number() OVER (ORDER BY f.is_rest, f.context_id, f.id) AS place
     FROM (
         SELECT s.id, s.context_id, false AS is_rest FROM stuck s
         UNION ALL (
             SELECT i.id, i.context_id, true FROM sequence_instance i
-            WHERE lower(concat_ws(' ', i.name, i.context_id) COLLATE \"default\") LIKE $1
+            WHERE ", contains!("$1", "i.name, i.context_id"), "
               AND NOT EXISTS (
                   SELECT FROM sequenced_message m
                   WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED')
             ORDER BY i.name, i.context_id LIMIT $2::bigint + 51)) AS f
+    ORDER BY place LIMIT 51 OFFSET $2");
+
+/// Like `FOUND`, for the contexts that have exactly this id, or store a message that has it.
+pub(crate) const EXACT: &str = "
+    SELECT f.id, f.id AS place
+    FROM (
+        SELECT i.id FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1
+        UNION
+        SELECT m.sequence_instance_id FROM sequenced_message m
+        WHERE m.idempotence_id = $1 AND m.sequence_instance_id IS NOT NULL) AS f
     ORDER BY place LIMIT 51 OFFSET $2";
 
-/// The contexts with exactly this id.
-pub(crate) const EXACT: &str = "
-    SELECT i.id FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1";
+/// A row if a context or a stored message has exactly this id.
+pub(crate) const KNOWN: &str = "
+    SELECT FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1
+    UNION ALL
+    SELECT FROM sequenced_message m WHERE $1 IN (m.idempotence_id, m.invalid ->> 'context')
+    LIMIT 1";
+
+/// The rejected messages among these ids, context by context, each after its predecessors: a type has
+/// more earlier types than any of those.
+#[rustfmt::skip]
+pub(crate) const REJECTED_IN_ORDER: &str = concat!("
+    SELECT t.id FROM sequenced_message t WHERE t.id = ANY ($1) AND t.rejected
+    ORDER BY t.sequence_instance_id, t.position, cardinality(", earlier_types!(), "), t.id");
+
+/// Whether the context of the record `t` stores a message that should run before it. A message that was rejected
+/// for its own position or type has no place in the order.
+#[rustfmt::skip]
+macro_rules! is_behind {
+    () => { concat!("
+        coalesce(t.rejected_because, 'instance_ended') = 'instance_ended' AND EXISTS (
+            SELECT FROM sequence_instance i
+            JOIN sequence_type s USING (name)
+            JOIN sequenced_message o ON o.sequence_instance_id = i.id
+            WHERE i.id = t.sequence_instance_id
+              AND CASE
+                  WHEN o.state <> 'FAILED' THEN o.state <> 'SKIPPED'
+                  WHEN o.rejected THEN o.rejected_because = 'instance_ended'
+                  ELSE o.next_attempt_at IS NOT NULL OR s.on_failure = 'block'
+              END
+              AND CASE
+                  WHEN s.ordering <> 'conditions' THEN o.position < t.position
+                  WHEN o.message_type <> t.message_type THEN o.message_type = ANY (", earlier_types!(), ")
+                  ELSE (o.created_at, o.id) < (t.created_at, t.id)
+                      AND s.messages @> jsonb_build_array(jsonb_build_object('type', t.message_type, 'keepOrder', true))
+              END)") };
+}
+
+/// Forces the record `t` if nothing is stored before it, and otherwise lets it wait for its turn. Later positions
+/// would still wait for the gap before a forced message, so that is skipped.
+#[rustfmt::skip]
+pub(crate) const FORCE_OR_QUEUE: &str = concat!("
+    CASE
+        WHEN ", is_behind!(), " THEN
+            CASE WHEN t.state <> 'FAILED' THEN 'queued' WHEN inbox_retry(t.id) THEN 'queued' ELSE 'held back' END
+        WHEN NOT inbox_force(t.id) THEN 'refused'
+        WHEN (
+            SELECT inbox_skip_gap(i.id) FROM sequence_instance i
+            WHERE i.id = t.sequence_instance_id AND i.next_position < t.position
+              AND coalesce(t.rejected_because, 'instance_ended') = 'instance_ended') THEN 'past a gap'
+        ELSE 'done'
+    END");
 
 /// A context. If its next position is missing, `gap_end` is the last one of that gap.
 pub(crate) const CONTEXT: &str = "
@@ -416,19 +558,22 @@ pub(crate) const ERRORS: &str = "
     ORDER BY e.place";
 
 /// What a list shows of each stored message. With arrival ordering, its position means nothing to a
-/// person.
+/// person. `rejected` is false as soon as a retry can succeed.
 #[rustfmt::skip]
 pub(crate) const STORED: &str = concat!("
-    SELECT m.id, m.name, m.message_type, m.idempotence_id, m.sequence_instance_id, m.context_id,
+    SELECT m.id, m.name, m.message_type, m.idempotence_id, m.sequence_instance_id,
+        left(", context!(), ", 1024) AS context_id,
         (SELECT m.position FROM sequence_instance i
          WHERE i.id = m.sequence_instance_id AND i.next_position IS NOT NULL) AS position,
-        ", status!(), " AS status, m.attempts, left(m.last_error, 500) AS error, s.rejected,
+        ", status!(), " AS status, m.attempts, left(m.last_error, 500) AS error,
+        ", stays_rejected!(), " AS rejected,
         m.waits_for, m.invalid, left(nullif(m.type, m.message_type), 500) AS label, m.leased_until,
         m.lease_expired_at, ", is_poison!(), " AS is_poison,
         concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target,
         CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at
-            ELSE m.state_changed_at END AS time
-    FROM inbox_messages m JOIN sequenced_message s USING (id)");
+            ELSE m.state_changed_at END AS time,
+        ", lacks_id!(), " AS lacks_id
+    FROM inbox_messages m");
 
 /// The same for messages of which only the claim is left. The caller defines `claim`.
 pub(crate) const CLAIMED: &str = "
@@ -444,7 +589,7 @@ pub(crate) const CLAIMED: &str = "
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
         false AS invalid, NULL AS label, NULL::timestamptz AS leased_until,
         NULL::timestamptz AS lease_expired_at, false AS is_poison, NULL AS target,
-        coalesce(c.processed_at, c.claimed_at) AS time
+        coalesce(c.processed_at, c.claimed_at) AS time, false AS lacks_id
     FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
         SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2)";
@@ -462,7 +607,7 @@ pub(crate) const PACKED: &str = "
     SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
         format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
             to_char(t.before AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI')),
-        false, NULL, false, NULL, NULL, NULL, false, NULL, t.before
+        false, NULL, false, NULL, NULL, NULL, false, NULL, t.before, false
     FROM owner o
     CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
     CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p
@@ -480,8 +625,12 @@ pub(crate) const FILTER: &str = concat!("
     WHERE ($1 = '' OR $1 IN (m.name, m.message_type)) AND ($2 = '' OR m.message_type = $2)
       AND ($3 = '' OR e.error = $3) AND ($4::bigint = 0 OR m.sequence_instance_id = $4)
       AND ($6 = '' OR m.kind = $6)
-      AND ($5 = '' OR lower(concat_ws(' ', m.name, m.context_id, m.message_type, m.idempotence_id,
-          m.type, left(m.last_error, 500)) COLLATE \"default\") LIKE $5)");
+      AND CASE
+          WHEN $5 = '' THEN true
+          WHEN $7 THEN $5 IN (m.idempotence_id, ", context!(), ")
+          ELSE ", contains!("$5", context!(), ", m.name, m.message_type, m.idempotence_id, m.type,
+              left(m.last_error, 500)"), "
+      END");
 
 pub(crate) const PAYLOADS: &str = "
     SELECT m.id, substring(m.payload FOR 2000), coalesce(left(m.headers::text, 2000), '')

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{Action, FORCE, RETRY, SKIP},
+    actions::{Action, FORCE, FORCE_IN_ORDER, RETRY, SKIP},
     buttons::{button, retry_anyway},
     database::Session,
     layout::{Page, awaited, head, name, time},
@@ -25,7 +25,7 @@ pub(crate) const LISTS: [(&str, &str); 7] = [
 /// Returns what can be done with a message.
 fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
     let status = row.get("status");
-    // A retry does not help a message that its sequence has rejected, and nothing else helps one
+    // A retry does not help a message that its sequence still rejects, and nothing else helps one
     // that has only failed. An invalid message can be retried once its type is declared.
     let useless = if row.get("rejected") {
         RETRY.name
@@ -43,6 +43,7 @@ fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
 fn details(row: &Row, payload: Option<&String>) -> Markup {
     html! {
         @if row.get("is_poison") { div.poison { "It has crashed a process." } }
+        @if row.get("lacks_id") { div.poison { "A retry runs it out of order, and a resend runs it again." } }
         @if let Some(until) = row.get("leased_until") {
             div { "lease expires " (time(Some(until))) }
         } @else if let Some(at) = row.get("lease_expired_at") {
@@ -93,13 +94,15 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
                     @if let Some(position) = row.get::<_, Option<i64>>("position") {
                         " " small { "position " (position) }
                     }
+                } @else if row.get::<_, Option<&str>>("context_id").is_some() {
+                    span.short { (name(row, "context_id")) }
                 }
             }
             td { (badge(status)) @if status != "leased" { " " small { (time(row.get("time"))) } } }
             td { (details(row, payload)) }
             td.right.actions {
                 @for action in actions {
-                    @if action.name == RETRY.name && row.get("is_poison") {
+                    @if action.name == RETRY.name && (row.get("is_poison") || row.get("lacks_id")) {
                         (retry_anyway("it", target, &label))
                     } @else {
                         (button(action, target, &label))
@@ -115,7 +118,7 @@ pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
     let payloads = session.payloads(rows).await?;
     let payload = |row: &Row| payloads.get(&row.get::<_, Option<i64>>("id")?);
     let actions: Vec<_> = rows.iter().map(|row| actions(session, row)).collect();
-    let has = |action: &&Action| actions.iter().flatten().any(|it| it.name == action.name);
+    let has = |action: &Action| actions.iter().flatten().any(|it| it.name == action.name);
     // A single message needs no selection.
     let has_choice = actions.iter().filter(|it| !it.is_empty()).count() > 1;
     Ok(html! {
@@ -129,8 +132,8 @@ pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
             @if has_choice {
                 p.buttons {
                     "Selected messages: "
-                    @for action in [&RETRY, &FORCE, &SKIP].into_iter().filter(has) {
-                        (button(action, "selected", "")) " "
+                    @for (for_one, for_many) in [(RETRY, RETRY), (FORCE, FORCE_IN_ORDER), (SKIP, SKIP)] {
+                        @if has(&for_one) { (button(&for_many, "selected", "")) " " }
                     }
                 }
             }

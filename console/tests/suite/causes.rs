@@ -3,7 +3,7 @@
 use inbox_test_support::{Database, inbox::Session};
 use serde_json::json;
 
-use crate::{CRASH, Console, assert_cards, browser::Browser, cluster, visible};
+use crate::{CRASH, Console, assert_cards, assert_says, browser::Browser, cluster, visible};
 
 /// Checks that these errors fall into these groups, and that each button acts on exactly one of them.
 fn assert_groups(groups: &[&[&str]]) {
@@ -122,6 +122,31 @@ fn quoted_values_and_addresses_do_not_split_a_group() {
         &[r#"{"code":"expired","user":"ann"}"#],
         &[r#"{"code":"expired","card":"ann"}"#],
     ]);
+}
+
+#[test]
+fn a_group_shows_a_real_error() {
+    let database = Database::on(cluster());
+    database.execute(
+        "SELECT inbox_record_failure('mail', key, NULL, '', format('KeyError: %L', key), max_attempts => 1)
+         FROM unnest('{currency,total}'::text[]) AS key",
+    );
+    let console = Console::new(&database, &[]);
+    for path in ["/", "/messages?status=dead"] {
+        assert_says(console.get(path), "KeyError: #");
+        assert_says(console.get(path), "For example: KeyError: 'currency'");
+    }
+}
+
+#[test]
+fn the_overview_warns_while_housekeeping_does_not_run() {
+    let database = Database::on(cluster());
+    let console = Console::new(&database, &[]);
+    assert_says(console.get("/"), "Housekeeping has never run.");
+    database.execute("SELECT inbox_housekeeping()");
+    assert!(!console.get("/").1.contains("Housekeeping"));
+    database.execute("UPDATE inbox_housekeeping_status SET ran_at = ran_at - interval '3 hours'");
+    assert_says(console.get("/"), "Housekeeping last ran 3 h ago.");
 }
 
 #[test]

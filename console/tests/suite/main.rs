@@ -12,6 +12,8 @@ mod outage;
 mod pause;
 mod protocol;
 mod proxy;
+mod repairs;
+mod search;
 mod source;
 mod trials;
 
@@ -139,6 +141,16 @@ fn visible(html: &str) -> String {
     words.join(" ")
 }
 
+/// Checks that a response is a page with these words.
+#[track_caller]
+fn assert_says((status, page): (u16, String), text: &str) {
+    let page = visible(&page);
+    assert!(
+        status == 200 && page.contains(text),
+        "{status}, {text}: {page}"
+    );
+}
+
 /// axe-core finds what people with bad eyes, a screen reader or a keyboard cannot use. The pictures
 /// in `target/console` are those of the documentation.
 fn inspect(browser: &Browser, name: &str) {
@@ -217,7 +229,7 @@ fn one_search_finds_everything() {
         "paid-4711",
     ] {
         let (status, page) = console.get(&format!("/contexts?search={}", search.replace(' ', "+")));
-        // Without other answers, the context is opened.
+        // An exact match opens the context.
         assert!(status == 303 || page.contains(&order), "{search}: {page}");
     }
     for (search, message) in [("Invoice+4711", "invoice-4711"), ("INVOICE-7", "invoice-7")] {
@@ -453,7 +465,7 @@ fn a_group_of_dead_letters_is_retried() {
     for (form, notice) in [
         (
             "retry=all",
-            "3 messages could not be retried. Fix the cause of the rejection, or use “Process out of order”.",
+            "3 messages could not be retried. Fix the cause of the rejection, or use “Process anyway”.",
         ),
         ("force=all", "Process 3 messages out of order?"),
         ("force=all&confirmed=yes", "Forced 3 messages."),

@@ -13,6 +13,7 @@ use crate::{
 fn the_repair_takes_at_most_ten_clicks() {
     let database = named("bank");
     database.execute(&[CRASH, include_str!("outage.sql")].concat());
+    database.execute("SELECT inbox_housekeeping()");
     let console = Console::new(&database, &[]);
     let expected = [
         "5,000 dead letters POST /charges/# failed with status code 503 payments · blocks 399 contexts with 1,197 waiting messages",
@@ -34,7 +35,7 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.wait_for("payments has been paused");
     let poison: i64 =
         database.value("SELECT id FROM inbox_messages WHERE idempotence_id = 'charge-0'");
-    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 870)] {
+    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 910)] {
         browser.prefer(scheme);
         browser.resize(width, height);
         for (name, path) in [
@@ -128,7 +129,7 @@ fn a_context_offers_the_safe_action_first_and_skips_only_gaps() {
     );
     let console = Console::new(&database, &[]);
     let page = visible(&console.get("/contexts/1").1);
-    let buttons = "Retry 1 failed message Process all out of order Close and dead-letter 1 message";
+    let buttons = "Retry 1 failed message Close and dead-letter 1 message";
     assert!(page.contains(buttons), "{page}");
 
     let (_, question) = console.post("/?name=ledger", "skip_gap=all");
