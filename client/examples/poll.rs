@@ -1,4 +1,5 @@
-//! A loop for queues that are polled, such as Amazon SQS.
+//! A loop for queues that are polled, such as Amazon SQS. It installs the inbox and a table `invoice` in your
+//! database, and prints the outcomes of 30 messages. In a second run, all of them are duplicates.
 //!
 //! ```text
 //! cargo run --example poll --features deadpool -- "host=localhost dbname=shop"
@@ -18,25 +19,31 @@ async fn bill(db: &mut Transaction<'_>, message: &Message<'_>, (): ()) -> Result
     Ok(())
 }
 
-/// Processes messages until the token is cancelled.
-pub async fn consume(
-    queue: &mut Queue,
-    inbox: &Inbox<Pool>,
-    stop: &CancellationToken,
-) -> Result<(), HandlerError> {
+/// Processes messages until the queue is empty. A real service goes on until its shutdown.
+async fn consume(queue: &mut Queue, inbox: &Inbox<Pool>) -> Result<(), HandlerError> {
     let billing = inbox.consumer("billing", bill, ()).batch_size(10);
+    let stop = CancellationToken::new();
     let reader = async {
-        while let Some(received) = stop.run_until_cancelled(queue.receive()).await {
+        while let Some(received) = queue.receive() {
             let messages: Vec<_> = received
                 .iter()
                 .map(|(id, body)| Message::new("order.placed", id, body.as_bytes()))
                 .collect();
             match billing.process_batch(&messages).await {
-                Ok(_) => received.iter().for_each(|(id, _)| queue.delete(id)),
+                Ok(outcomes) => {
+                    for ((id, _), outcome) in received.iter().zip(outcomes) {
+                        println!("{id}: {outcome}");
+                        queue.delete(id);
+                    }
+                }
                 // The queue delivers the messages again when they become visible.
-                Err(error) => eprintln!("a batch was not processed: {error}"),
+                Err(error) => {
+                    eprintln!("a batch was not processed: {error}");
+                    sleep(Duration::from_secs(1)).await;
+                }
             }
         }
+        stop.cancel();
         Ok(())
     };
     tokio::try_join!(billing.work(4, stop.cancelled()), reader)?;
@@ -45,25 +52,21 @@ pub async fn consume(
 
 /// Stands for the client of your queue. SQS returns up to ten messages at once. A message that is
 /// not deleted becomes visible again.
-pub struct Queue {
+struct Queue {
     /// Ids and bodies. The id comes from the producer, in a message attribute or in the body. SQS
     /// makes its own `MessageId` whenever the producer sends the message, so do not use that.
     messages: Vec<(String, String)>,
 }
 
 impl Queue {
-    /// Creates a queue with messages.
-    pub fn new(ids: impl IntoIterator<Item = String>) -> Self {
+    fn new(ids: impl IntoIterator<Item = String>) -> Self {
         Self {
             messages: ids.into_iter().map(|id| (id, "{}".to_owned())).collect(),
         }
     }
 
-    async fn receive(&mut self) -> Vec<(String, String)> {
-        while self.messages.is_empty() {
-            sleep(Duration::from_secs(1)).await;
-        }
-        self.messages.iter().take(10).cloned().collect()
+    fn receive(&self) -> Option<Vec<(String, String)>> {
+        self.messages.chunks(10).next().map(Vec::from)
     }
 
     fn delete(&mut self, id: &str) {
@@ -73,17 +76,23 @@ impl Queue {
     }
 }
 
-#[tokio::main]
-async fn main() -> Result<(), HandlerError> {
-    let dsn = env::args().nth(1).ok_or("expected a connection string")?;
+/// Prepares the database of this connection string, and empties a queue into it.
+pub async fn run(dsn: &str) -> Result<(), HandlerError> {
     let pool = Pool::builder(Manager::new(dsn.parse()?, NoTls))
         .max_size(6)
         .build()?;
+    let table = "CREATE TABLE IF NOT EXISTS invoice (order_id text)";
+    pool.get().await?.batch_execute(table).await?;
+    let inbox = Inbox::new(pool);
+    inbox.install().await?;
 
-    let stop = CancellationToken::new();
-    let ctrl_c = stop.clone();
-    tokio::spawn(async move { tokio::signal::ctrl_c().await.map(|()| ctrl_c.cancel()) });
     // The producer has sent half of the messages twice.
     let ids = (0..30).map(|number| format!("evt-{}", number % 20));
-    consume(&mut Queue::new(ids), &Inbox::new(pool), &stop).await
+    consume(&mut Queue::new(ids), &inbox).await
+}
+
+#[tokio::main]
+async fn main() -> Result<(), HandlerError> {
+    tracing_subscriber::fmt().init(); // shows the failures of handlers
+    run(&env::args().nth(1).ok_or("expected a connection string")?).await
 }

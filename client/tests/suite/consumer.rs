@@ -404,6 +404,7 @@ mod tools {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PgBouncer; make test-more runs it"]
     async fn both_drivers_work_through_pgbouncer() {
         let database = Database::with_stream();
         let dsn = block_in_place(|| through(database.database().dsn()));

@@ -201,6 +201,7 @@ mod tools {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PgBouncer; make test-more runs it"]
     async fn tokio_postgres_through_pgbouncer() {
         let inbox = Inbox::new();
         let dsn = block_in_place(|| through(inbox.database().dsn()));
@@ -216,6 +217,7 @@ mod tools {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "needs PgBouncer; make test-more runs it"]
     async fn sqlx_through_pgbouncer() {
         let inbox = Inbox::new();
         let options = sqlx_options_for_pgbouncer(&inbox);
