@@ -6,8 +6,14 @@ use futures_util::future::{Either, join_all, select};
 use tokio::time;
 use tokio_util::sync::CancellationToken;
 
-pub use self::{handler::Handler, pool::Pool};
-use self::{handler::WithState, pool::connect};
+pub use self::{
+    handler::{BulkHandler, Handler},
+    pool::Pool,
+};
+use self::{
+    handler::{BulkWithState, WithState},
+    pool::connect,
+};
 use crate::{
     deadline::DEADLINE,
     driver::{Driver, Executor},
@@ -20,10 +26,12 @@ use crate::{
     message::Message,
     processing::{
         batch_size::BatchSize,
+        bulk::DEFAULT_LIST,
         connection::Slot,
         handler::{AnyHandler, Runner},
         job::Job,
         patience::Commits,
+        permits::{Permits, as_holder, is_holder},
         policy::Policy,
         processor::{Caller, Processor},
         put::put,
@@ -40,11 +48,14 @@ mod pool;
 type SharedHandler<P> = Arc<dyn for<'m> AnyHandler<'m, <P as Pool>::Driver> + Send>;
 
 /// The inbox in a database. It installs the inbox, and makes its consumers.
+///
+/// Make one for each pool, and clone it: only the consumers of one `Inbox` and its clones share the connections fairly.
 #[derive(Debug, Clone)]
 pub struct Inbox<P> {
     pool: P,
     schema: String,
     commits: Arc<Commits>,
+    permits: Arc<Permits>,
 }
 
 impl<P: Pool> Inbox<P> {
@@ -54,6 +65,7 @@ impl<P: Pool> Inbox<P> {
             pool,
             schema: "inbox".to_owned(),
             commits: Arc::default(),
+            permits: Arc::default(),
         }
     }
 
@@ -85,15 +97,38 @@ impl<P: Pool> Inbox<P> {
         H: for<'t, 'c> Handler<'t, &'t mut <P::Driver as Driver>::Db<'c>, S>,
         S: Clone + Send + Sync + 'static,
     {
+        self.consumer_with(name.into(), Arc::new(WithState(handler, state)))
+    }
+
+    /// Makes a consumer whose handler gets a list of messages, and can write them all with a few statements. Its
+    /// calls, outcomes and options are those of [`consumer`](Self::consumer), but `batch_size` is 500 by default.
+    ///
+    /// A list is one call in one transaction. It is never empty, has no duplicates, and keeps the order of the
+    /// messages, of which several can have the same context.
+    ///
+    /// A list that fails is rolled back and split, and its parts run in order, so the handler must change nothing
+    /// but the database. Only a list of one can use an attempt, be postponed or become a dead letter. The exception
+    /// is a handler that ends the transaction: each message of its list becomes a dead letter, or waits behind one.
+    pub fn bulk_consumer<H, S>(&self, name: impl Into<String>, handler: H, state: S) -> Consumer<P>
+    where
+        H: for<'t, 'c> BulkHandler<'t, &'t mut <P::Driver as Driver>::Db<'c>, S>,
+        S: Clone + Send + Sync + 'static,
+    {
+        self.consumer_with(name.into(), Arc::new(BulkWithState(handler, state)))
+            .batch_size(DEFAULT_LIST)
+    }
+
+    fn consumer_with(&self, name: String, handler: SharedHandler<P>) -> Consumer<P> {
         Consumer {
             pool: self.pool.clone(),
             policy: Policy {
                 schema: Some(self.schema.clone()),
                 commits: Arc::clone(&self.commits),
-                ..Policy::new(name.into())
+                permits: Arc::clone(&self.permits),
+                ..Policy::new(name)
             },
-            handler: Arc::new(WithState(handler, state)),
-            runner: Arc::default(),
+            handler,
+            runner: Runner::sparing_lists().into(),
             size: BatchSize::for_reader(1).into(),
             concurrency: 1,
             activities: Activities::default(),
@@ -150,20 +185,22 @@ impl<P: Pool> Consumer<P> {
     /// Repeat all of them. Those that were processed are duplicates then.
     pub async fn process_batch(&self, messages: &[Message<'_>]) -> Result<Vec<Outcome>, Error> {
         let mut jobs = Vec::from_iter(messages.iter().map(|it| self.job(it)));
-        let not_taken = |all: &[Outcome]| all.iter().filter(|&&it| it == Outcome::NotTaken).count();
-        if self.concurrency > 1 {
-            let outcomes = concurrency::process(self, jobs).await?;
-            self.activities
-                .after_concurrent_delivery(not_taken(&outcomes))
-                .await;
-            return Ok(outcomes);
+        let outcomes = if self.concurrency == 1 || is_holder() {
+            let connect = || connect(&self.pool);
+            let mut processor = self.processor(&connect);
+            processor.process_all(&mut jobs, || false).await?
+        } else {
+            concurrency::process(self, jobs).await?
+        };
+        let not_taken = outcomes
+            .iter()
+            .filter(|&&it| it == Outcome::NotTaken)
+            .count();
+        if self.concurrency > 1 || self.is_bulk() {
+            self.activities.after_fast_delivery(not_taken).await;
+        } else {
+            self.activities.after_delivery(not_taken).await;
         }
-        let connect = || connect(&self.pool);
-        let outcomes = self
-            .processor(&connect)
-            .process_all(&mut jobs, || false)
-            .await?;
-        self.activities.after_delivery(not_taken(&outcomes)).await;
         Ok(outcomes)
     }
 
@@ -227,7 +264,10 @@ impl<P: Pool> Consumer<P> {
                 activities,
                 ..
             } = &consumer;
-            let workers = Workers::new(policy, runner, activities, concurrency, &stop)?;
+            let mut workers = Workers::new(policy, runner, activities, concurrency, &stop)?;
+            if consumer.is_bulk() {
+                workers.size = BatchSize::for_lists(policy.batch_size);
+            }
             let running = tokio::spawn(consumer.run(workers.into(), concurrency));
             let stop_on_drop = stop.drop_guard();
             let result = match select(running, pin!(async { drop(shutdown.await) })).await {
@@ -276,6 +316,10 @@ impl<P: Pool> Consumer<P> {
             .collect())
     }
 
+    fn is_bulk(&self) -> bool {
+        self.handler.as_bulk().is_some()
+    }
+
     fn job<'m>(&self, message: &'m Message<'_>) -> Job<'m> {
         if message.is_polled_by(&self.policy.name) {
             Job::new(message.to_stored(), true)
@@ -303,11 +347,11 @@ impl<P: Pool> Consumer<P> {
     async fn run(self, workers: Arc<Workers>, concurrency: usize) -> Result<(), Error> {
         let tasks = (0..concurrency).map(|_| {
             let (consumer, workers) = (self.clone(), Arc::clone(&workers));
-            tokio::spawn(async move {
+            tokio::spawn(as_holder(async move {
                 workers
                     .run_one(&|| connect(&consumer.pool), &*consumer.handler)
                     .await
-            })
+            }))
         });
         // A handler that blocks its thread cannot be cancelled.
         let give_up = async {
@@ -362,6 +406,8 @@ impl<P: Pool> Consumer<P> {
     /// Sets how many messages may share a transaction in [`process_batch`](Self::process_batch) and
     /// [`work`](Self::work), up to 10,000. The handler still gets one at a time. If one fails or is slow, the
     /// handlers before it run again, so they must not change a cache or other memory. The default is 1.
+    ///
+    /// For a [bulk handler](Inbox::bulk_consumer), it is the longest list, and the default is 500.
     #[must_use]
     pub fn batch_size(mut self, messages: usize) -> Self {
         self.policy.batch_size = messages.clamp(1, BATCH_LIMIT);
@@ -374,11 +420,17 @@ impl<P: Pool> Consumer<P> {
     /// default is 1, and 0 counts as 1.
     ///
     /// The messages of a context stay in order, whereas those without one run in any order. Handlers keep the
-    /// caller's span, but not its task-local values. Give the pool a connection for each context and each worker,
-    /// and one more. With a smaller pool, fewer contexts run at once.
+    /// caller's span, but not its task-local values. At an [`isolation`](Self::isolation) of SERIALIZABLE, all
+    /// messages run in turn.
+    ///
+    /// Give the pool a connection for each context, and one more. The contexts and workers of all consumers of this
+    /// [`Inbox`] then take turns, and leave one connection free. With a smaller pool, fewer run at once.
     #[must_use]
     pub fn concurrency(mut self, contexts: usize) -> Self {
         self.concurrency = contexts.max(1);
+        if contexts > 1 {
+            self.policy.permits.limit(self.pool.capacity());
+        }
         self
     }
 

@@ -127,7 +127,7 @@ pub trait Connection<Path>: Send {
     #[doc(hidden)]
     fn driver(&mut self) -> &mut Self::Driver;
 
-    /// Whether a pool may stand behind it, which would replace it if it were closed.
+    /// Whether the connection may belong to a pool, which would replace it after a close.
     #[doc(hidden)]
     fn is_pooled(&self) -> bool {
         false

@@ -5,7 +5,7 @@ use std::{error::Error as StdError, iter::successors, time::Duration};
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tokio::time;
 
-/// A chain of causes can be a cycle, so no more of them are looked at.
+/// Limits the search through an error's causes, which can form a cycle.
 const MOST_CAUSES: usize = 100;
 
 /// The error of a handler. The operator `?` converts any error into it.
@@ -77,7 +77,7 @@ impl Error {
         }
     }
 
-    /// Returns the error of the inbox's own last call, which the handler's is not.
+    /// Returns the error of the inbox's own last call. After a handler's failure, that is the error of recording it.
     pub(crate) fn of_inbox(&self) -> Option<&Self> {
         match self {
             Self::Handler { record_error, .. } => record_error.as_deref(),

@@ -1,4 +1,6 @@
-// Its programs need all three drivers.
+// Comments cite rules such as W42, which all clients share. They are in the repository's tests/conformance/clients.md.
+
+// The README's programs need all three drivers.
 #![cfg_attr(
     any(not(doctest), all(feature = "sqlx", feature = "sync")),
     doc = include_str!("../README.md")
@@ -18,7 +20,7 @@ mod message;
 mod text;
 mod verdict;
 
-// Each of these uses only those above it.
+// Each of the next modules uses only those above it.
 pub mod inbox;
 
 mod processing;

@@ -1,12 +1,14 @@
 //! Processes messages: their transactions, their handlers and their failures.
 
 pub(crate) mod batch_size;
+pub(crate) mod bulk;
 pub(crate) mod connection;
 pub(crate) mod failure;
 pub(crate) mod handler;
 pub(crate) mod job;
 pub(crate) mod outcome;
 pub(crate) mod patience;
+pub(crate) mod permits;
 pub(crate) mod policy;
 pub(crate) mod processor;
 pub(crate) mod put;

@@ -1,12 +1,13 @@
 //! Processes stored messages on many connections, and survives the loss of any of them.
 //!
-//! A worker is asleep, ready or busy. It gets a connection before it becomes ready, and the first ready
-//! worker polls for all idle ones. Those that are asleep are then woken, so that a slow handler holds up
-//! only its own context.
+//! A worker is asleep, ready or busy. It gets a permit and a connection before it becomes ready. The first ready
+//! worker polls for all idle ones that have a permit, or for which it can reserve one. Those that are asleep are then
+//! woken, so that a slow handler holds up only its own context.
 
 use std::{
     collections::VecDeque,
     future::pending,
+    iter,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -21,6 +22,7 @@ use tracing::{error, warn};
 use self::{
     activity::{Activities, Registered},
     leases::{Leases, Share},
+    reserve::Reserve,
 };
 use crate::{
     deadline::{DEADLINE, within},
@@ -41,6 +43,7 @@ mod backpressure;
 mod gate;
 pub(crate) mod leases;
 mod poll_wait;
+mod reserve;
 mod worker;
 
 /// How long the workers wait after an error, whatever their `poll_interval`.
@@ -58,15 +61,16 @@ pub(crate) struct Workers {
     /// Whether polls without batches lease only what can start at once.
     pub(crate) polls_only_for_ready: bool,
     activity: Registered,
-    /// Also cancelled by a wrong configuration.
+    /// Ends the workers, at the shutdown or after an error in the configuration.
     stop: CancellationToken,
     leases: Leases,
-    size: BatchSize,
+    reserve: Reserve,
+    pub(crate) size: BatchSize,
     /// How many workers have no messages.
     idle: AtomicUsize,
     /// How many workers wait for `shares`.
     ready: AtomicUsize,
-    /// Only its holder wakes up, so idle workers poll once after each wait.
+    /// Only the worker that holds this mutex wakes up, so all idle workers together poll once after each wait.
     sleeper: Mutex<()>,
     /// Whether there was an error after the last poll.
     is_failing: AtomicBool,
@@ -98,6 +102,7 @@ impl Workers {
             activity: activities.register(Some(concurrency), policy.lease, policy.batch_size),
             stop: stop.child_token(),
             leases: Leases::default(),
+            reserve: Reserve::default(),
             size: BatchSize::for_workers(policy.batch_size),
             idle: concurrency.into(),
             ready: 0.into(),
@@ -143,11 +148,12 @@ impl Workers {
         }
     }
 
-    /// After the stop, no worker wakes up for them.
+    /// Marks the unclaimed shares to be given back, because no worker wakes up for them after the stop.
     async fn abandon_shares(&self) {
         for share in self.shares.lock().await.drain(..) {
             self.leases.abandon(&share.jobs);
         }
+        self.reserve.keep(0);
     }
 
     async fn sleep(&self) {
@@ -170,7 +176,7 @@ impl Workers {
             match self.poll(connection, ready).await {
                 Ok(polled) => *shares = polled,
                 Err(error) => {
-                    // Those who have waited for this poll do not repeat it.
+                    // The workers that have waited for this poll do not repeat it.
                     shares.resize_with(self.ready.load(Relaxed), Share::default);
                     return Err(error);
                 }
@@ -178,10 +184,12 @@ impl Workers {
         }
         let share = shares.pop_front().unwrap_or_default();
         if !share.jobs.is_empty() {
-            // This happens under the lock, so that the next poll is not for this worker.
+            // The count falls under the lock, so that the next poll is not for this worker.
             self.idle.fetch_sub(1, Relaxed);
         }
-        if shares.front().is_some_and(|it| !it.jobs.is_empty()) {
+        let unclaimed = shares.iter().filter(|it| !it.jobs.is_empty()).count();
+        self.reserve.keep(unclaimed);
+        if unclaimed > 0 {
             self.activity.poll_wait.end();
         }
         Ok(share)
@@ -194,10 +202,13 @@ impl Workers {
     ) -> Result<VecDeque<Share>, Error> {
         self.leases.give_back(&self.policy, connection).await?;
         let size = self.size.get();
+        let asleep = self.idle.load(Relaxed).saturating_sub(ready);
+        let free_permits = iter::from_fn(|| self.policy.permits.try_acquire());
+        let mut permits = Vec::from_iter(free_permits.take(asleep));
         let (workers, run) = if size == 1 && self.polls_only_for_ready {
             (ready, 1)
         } else {
-            (self.idle.load(Relaxed), size.max(SHORTEST_RUN))
+            (ready + permits.len(), size.max(SHORTEST_RUN))
         };
         let count = workers.saturating_mul(size);
         let polled = self
@@ -220,6 +231,8 @@ impl Workers {
             1 if workers > 1 => self.activity.poll_wait.shorten(),
             _ => self.activity.poll_wait.end(),
         }
+        permits.truncate(shares.len().saturating_sub(ready));
+        self.reserve.fill(permits);
         shares.resize_with(ready.max(shares.len()), Share::default);
         shares[0].suspect = polled.suspect;
         Ok(shares)

@@ -11,11 +11,17 @@ use std::{
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Consumer, Outcome, Pool, pool::connect};
+use super::{Consumer, Isolation, Outcome, Pool, pool::connect};
 use crate::{
     error::Error,
     lock::lock,
-    processing::{batch_size::SMALLEST_BATCH, job::Job, telemetry::in_current_trace},
+    processing::{
+        batch_size::SMALLEST_BATCH,
+        bulk::MESSAGES_PER_TASK,
+        job::Job,
+        permits::{Permits, as_holder},
+        telemetry::in_current_trace,
+    },
 };
 
 /// Each message with its place in the call.
@@ -24,7 +30,7 @@ type Group = Vec<(usize, Job<'static>)>;
 /// What the tasks of one call share.
 struct Call<P: Pool> {
     consumer: Consumer<P>,
-    /// Those that no task has taken yet.
+    /// The groups that no task has taken yet.
     groups: Mutex<VecDeque<Group>>,
     messages_per_task: usize,
     outcomes: Mutex<BTreeMap<usize, Outcome>>,
@@ -33,7 +39,7 @@ struct Call<P: Pool> {
 
 /// Why a task has ended early.
 enum Interruption {
-    /// It had no share, so the other tasks can do all the work.
+    /// The task had no share yet, so the other tasks can do all the work.
     NoConnection(Error),
     Failed(Error),
 }
@@ -43,10 +49,18 @@ pub(super) async fn process<P: Pool>(
     consumer: &Consumer<P>,
     jobs: Vec<Job<'_>>,
 ) -> Result<Vec<Outcome>, Error> {
-    // One connection is left for the workers, and for handlers that need a second one.
-    let connections = consumer.pool.capacity().saturating_sub(1).max(1);
-    let (messages, groups) = (jobs.len(), group(jobs));
-    let most_tasks = consumer.concurrency.min(connections);
+    let messages = jobs.len();
+    let groups = match consumer.policy.isolation {
+        // At this level, even the takes of unrelated contexts conflict.
+        Some(Isolation::Serializable) => {
+            vec![jobs.into_iter().map(Job::into_owned).enumerate().collect()]
+        }
+        _ => group(jobs),
+    };
+    let mut most_tasks = Permits::count(consumer.pool.capacity()).min(consumer.concurrency);
+    if consumer.is_bulk() {
+        most_tasks = (messages / MESSAGES_PER_TASK).clamp(1, most_tasks);
+    }
     let task_count = most_tasks.min(groups.len());
     let call = Arc::new(Call {
         consumer: consumer.clone(),
@@ -56,7 +70,7 @@ pub(super) async fn process<P: Pool>(
         stop: CancellationToken::new(),
     });
     let mut tasks: JoinSet<_> = (0..task_count)
-        .map(|_| in_current_trace(Arc::clone(&call).run_task()))
+        .map(|_| in_current_trace(as_holder(Arc::clone(&call).run_task())))
         .collect();
 
     let (mut failure, mut refusal) = (None, None);
@@ -72,22 +86,33 @@ pub(super) async fn process<P: Pool>(
             }
         }
     }
-    // These have no share. If they were aborted, calls that are shorter than a login would never fill the pool.
+    // The remaining tasks have no share, and may be logging in. If they were aborted, calls that are shorter than a
+    // login would never fill the pool.
     tasks.detach_all();
     Ok(lock(&call.outcomes).values().copied().collect())
 }
 
 impl<P: Pool> Call<P> {
     async fn run_task(self: Arc<Self>) -> Result<(), Interruption> {
-        let pool = &self.consumer.pool;
+        let (pool, permits) = (&self.consumer.pool, &self.consumer.policy.permits);
         let connect = || connect(pool);
         let mut processor = self.consumer.processor(&connect);
         while !lock(&self.groups).is_empty() {
-            // The connection comes before the share, so that a timeout of the pool touches no message.
-            match self.stop.run_until_cancelled(processor.slot.get()).await {
-                Some(connection) => _ = connection.map_err(Interruption::NoConnection)?,
+            // The connection comes before the share, so that a refusal or a timeout of the pool touches no message.
+            let connecting = async {
+                let permit = match permits.try_acquire() {
+                    Some(permit) => permit,
+                    None => {
+                        processor.slot.release();
+                        permits.acquire().await
+                    }
+                };
+                processor.slot.get().await.map(|_| permit)
+            };
+            let _permit = match self.stop.run_until_cancelled(connecting).await {
+                Some(result) => result.map_err(Interruption::NoConnection)?,
                 None => break,
-            }
+            };
             let stop_at_error = self.stop.clone().drop_guard();
             let (places, mut jobs): (Vec<_>, Vec<_>) = self.next_share().into_iter().unzip();
             let processing = processor.process_all(&mut jobs, || self.stop.is_cancelled());
@@ -102,9 +127,12 @@ impl<P: Pool> Call<P> {
         Ok(())
     }
 
-    /// Takes one group, or as many as fill a batch without leaving other tasks idle.
+    /// Takes one group, or as many as fill a batch or a list without leaving other tasks idle.
     fn next_share(&self) -> Group {
         let wanted = match self.consumer.size.get().min(self.messages_per_task) {
+            _ if self.consumer.is_bulk() => {
+                self.consumer.policy.batch_size.min(self.messages_per_task)
+            }
             ..SMALLEST_BATCH => 1,
             size => size,
         };

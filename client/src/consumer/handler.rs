@@ -1,12 +1,14 @@
 //! Lets a plain `async fn` be a handler.
 
+use std::slice;
+
 use futures_util::TryFutureExt;
 
 use crate::{
     driver::Driver,
     error::HandlerError,
     message::Message,
-    processing::handler::{AnyHandler, HandlerFuture},
+    processing::handler::{AnyBulkHandler, AnyHandler, HandlerFuture},
 };
 
 /// A function like one of these, in which `State` is any type that is `Clone`, and the error any that
@@ -28,7 +30,7 @@ pub trait Handler<'t, Db, State>: Send + Sync + 'static {
     #[doc(hidden)]
     type Error: Into<HandlerError>;
 
-    /// Each lifetime of the arguments has its own, which a bound on `Fn` could not say.
+    /// The future's type depends on the lifetimes of the arguments, which a bound on `Fn` cannot express.
     #[doc(hidden)]
     type Future: Future<Output = Result<(), Self::Error>> + Send;
 
@@ -66,5 +68,73 @@ where
                 .handle(D::db(transaction), message, self.1.clone())
                 .map_err(Into::into),
         )
+    }
+}
+
+/// A function like a [`Handler`], but for a list of messages:
+///
+/// ```text
+/// async fn book_all(db: &mut sqlx::PgConnection, messages: &[Message<'_>], state: State) -> anyhow::Result<()>
+/// ```
+#[diagnostic::on_unimplemented(
+    message = "this is not a bulk handler for this pool",
+    note = "write `async fn(db: &mut PgConnection, messages: &[Message<'_>], state: State) -> Result<(), E>`",
+    note = "with tokio-postgres, `db` is a `&mut Transaction<'_>`"
+)]
+pub trait BulkHandler<'t, Db, State>: Send + Sync + 'static {
+    #[doc(hidden)]
+    type Error: Into<HandlerError>;
+
+    #[doc(hidden)]
+    type Future: Future<Output = Result<(), Self::Error>> + Send;
+
+    #[doc(hidden)]
+    fn handle_all(&self, db: Db, messages: &'t [Message<'t>], state: State) -> Self::Future;
+}
+
+impl<'t, Db, State, F, G, E> BulkHandler<'t, Db, State> for F
+where
+    F: Fn(Db, &'t [Message<'t>], State) -> G + Send + Sync + 'static,
+    G: Future<Output = Result<(), E>> + Send,
+    E: Into<HandlerError>,
+{
+    type Error = E;
+    type Future = G;
+
+    fn handle_all(&self, db: Db, messages: &'t [Message<'t>], state: State) -> G {
+        self(db, messages, state)
+    }
+}
+
+pub(super) struct BulkWithState<H, S>(pub(super) H, pub(super) S);
+
+impl<D: Driver, H, S: Clone + Sync + 'static> AnyBulkHandler<D> for BulkWithState<H, S>
+where
+    H: for<'t, 'c> BulkHandler<'t, &'t mut D::Db<'c>, S>,
+{
+    fn call_all<'t, 'c: 't>(
+        &'t self,
+        transaction: &'t mut D::Transaction<'c>,
+        messages: &'t [Message<'t>],
+    ) -> HandlerFuture<'t> {
+        let (db, state) = (D::db(transaction), self.1.clone());
+        Box::pin(self.0.handle_all(db, messages, state).map_err(Into::into))
+    }
+}
+
+impl<'m, D: Driver, H, S> AnyHandler<'m, D> for BulkWithState<H, S>
+where
+    Self: AnyBulkHandler<D>,
+{
+    fn call<'t, 'c: 't>(
+        &'t self,
+        transaction: &'t mut D::Transaction<'c>,
+        message: &'t Message<'m>,
+    ) -> HandlerFuture<'t> {
+        self.call_all(transaction, slice::from_ref(message))
+    }
+
+    fn as_bulk(&self) -> Option<&dyn AnyBulkHandler<D>> {
+        Some(self)
     }
 }

@@ -37,12 +37,13 @@ pub trait Pool: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn has_idle(&self) -> bool;
 
-    /// The most connections that it opens.
+    /// The most connections that the pool opens.
     #[doc(hidden)]
     fn capacity(&self) -> usize;
 }
 
-/// A pool may test an idle connection first, and that one may be silent. Otherwise the pool's own limit applies.
+/// Takes a connection. The pool's test of an idle one could hang on a half-open socket, and so gets a deadline.
+/// Without an idle connection, only the pool's own timeout applies.
 pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Driver>> {
     Box::pin(async {
         let limit = if pool.has_idle() {

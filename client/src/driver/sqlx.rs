@@ -58,6 +58,10 @@ impl Driver for PgConnection {
             skip_abandoned_answers(self).await;
             let begin = match isolation {
                 None => return Connection::begin(self).await.map_err(Error::database),
+                // The old API accepts a connection in a transaction, and records failures in a savepoint, which has no level.
+                Some(Isolation::ReadCommitted) if self.is_in_transaction() => {
+                    return Connection::begin(self).await.map_err(Error::database);
+                }
                 Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
                 Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
                 Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
@@ -121,7 +125,7 @@ impl Driver for PgConnection {
         })
     }
 
-    /// sqlx cannot. Its pool only takes a connection back that has answered a ping.
+    /// sqlx cannot close a borrowed connection, but its pool only takes one back that has answered a ping.
     fn close(&mut self) {}
 }
 

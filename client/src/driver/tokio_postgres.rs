@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Value<'_> {
-    /// Returns the parameter with its type. So the server can run the statement in the same round
+    /// Returns the parameter with its type, so that the server can run the statement in the same round
     /// trip in which it learns of it, and nothing is prepared by name.
     pub(super) fn typed(&self) -> (&(dyn ToSql + Sync), Type) {
         match self {
@@ -110,7 +110,7 @@ impl Driver for Client {
                 .batch_execute("COMMIT")
                 .await
                 .map_err(Error::at_commit)?;
-            // It only borrows the client, so nothing leaks.
+            // The transaction only borrows the client, so nothing leaks.
             mem::forget(transaction);
             Ok(())
         })
@@ -139,8 +139,8 @@ impl Driver for Client {
         })
     }
 
-    /// A client can only be closed by dropping it. So one that is closed already takes its place, and its
-    /// pool sees `is_closed()`. That one has talked to a buffer instead of a server.
+    /// A client can only be closed by dropping it, so a closed client takes its place, and the
+    /// pool sees `is_closed()`. That stand-in has talked to a buffer instead of a server.
     fn close(&mut self) {
         /// AuthenticationOk and ReadyForQuery.
         const GREETING: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";

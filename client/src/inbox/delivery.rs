@@ -9,10 +9,10 @@ use crate::{
     text::{headers, identifier},
 };
 
-/// The inbox accepts and returns no more messages in one call.
+/// The most messages that the inbox accepts or returns in one call.
 pub(crate) const BATCH_LIMIT: usize = 10_000;
 
-/// Nor does a batch get more bytes of payloads, because the server holds several copies of them (W34).
+/// The most bytes of payloads in a batch, because the server holds several copies of them (W34).
 const BATCH_BYTES: usize = 4 << 20;
 
 /// Returns how many of the first messages fit into one call. The first one always does.
@@ -37,14 +37,14 @@ pub(crate) struct Delivery<'a, 'm> {
     /// What the handler gets.
     pub(crate) message: &'a Message<'m>,
     pub(crate) id: Cow<'a, str>,
-    /// The context by which the inbox orders it.
+    /// The context by which the inbox orders the message.
     pub(crate) context: Option<Cow<'a, str>>,
     pub(crate) message_type: Option<Cow<'a, str>>,
     pub(crate) position: Option<i64>,
     pub(crate) headers: Option<Cow<'a, str>>,
     /// Whether payload, key and headers are left out, because the inbox has them.
     pub(crate) is_stored: bool,
-    /// Whether a poll has returned it.
+    /// Whether a poll has returned the message.
     pub(crate) is_leased: bool,
 }
 
@@ -59,8 +59,8 @@ impl<'a, 'm> Delivery<'a, 'm> {
     }
 
     pub(crate) fn with(message: &'a Message<'m>, is_leased: bool) -> Self {
-        // One without a payload is passed whole: if the lower level has stored it, the inbox takes it
-        // for a new message.
+        // A tombstone is passed whole: if `inbox_fail` has stored it without a payload, the inbox
+        // takes it for a new message.
         let is_stored = is_leased && message.record.is_some() && !message.is_tombstone;
         let has_type = !message.message_type.is_empty();
         Self {

@@ -25,7 +25,7 @@ const IS_CURRENT: &str = "
         substring(coalesce(e.extversion, pg_get_function_sqlbody(p.oid)) FROM '[0-9.]+'), '.')::integer[]";
 
 const ATTEMPTS: u32 = 3;
-/// Consumers have waited during the failed attempt, and now catch up.
+/// The time between attempts, in which the consumers that the failed one has blocked catch up.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Installs the inbox into the current schema, or upgrades it. This is for databases in which you

@@ -135,9 +135,9 @@ pub(crate) fn end_own<'a>() -> Call<'a, ()> {
 /// A setting for the rest of a transaction.
 #[derive(Clone, Copy)]
 pub(crate) enum Setting {
-    /// [`RESTORE_LOCK_TIMEOUT`] undoes it.
+    /// A `lock_timeout` that lasts until [`RESTORE_LOCK_TIMEOUT`].
     LockTimeout(Duration),
-    /// It ends with the call. Like the next two, it keeps the session's own limit if that is shorter.
+    /// A `lock_timeout` for one call. Like the next two, it keeps the session's own limit if that is shorter.
     CallLockTimeout(Duration),
     IdleTimeout(Duration),
     StatementTimeout(Duration),
@@ -180,7 +180,7 @@ impl Setting {
     }
 }
 
-// With tokio-postgres, the server plans a statement at each call, so these add as few subqueries as they can.
+// With tokio-postgres, the server plans a statement at each call, so these methods add as few subqueries as they can.
 impl<T> Call<'_, T> {
     /// Applies settings without a round trip.
     pub(crate) fn with_settings(self, settings: &[Setting]) -> Self {

@@ -23,7 +23,7 @@ const SMALLEST_STEP: f64 = 0.0001;
 /// After so many falls, the log says that batches keep failing.
 const FALLS_TO_WARN: i32 = 3;
 
-/// It grows slowly and shrinks fast, between 1 and `batch_size`.
+/// The current size of batches, which grows slowly and shrinks fast, between 1 and `batch_size`.
 #[derive(Debug)]
 pub(crate) struct BatchSize(Mutex<State>);
 
@@ -37,7 +37,7 @@ struct State {
     current: f64,
     most: f64,
     window: Window,
-    /// How often it has fallen below [`SMALLEST_BATCH`] since a batch has succeeded.
+    /// How often the size has fallen below [`SMALLEST_BATCH`] since a batch has succeeded.
     falls: i32,
     has_warned: bool,
 }
@@ -50,6 +50,11 @@ impl BatchSize {
     /// Ten fast handlers come before the first batch, so that slow ones are spread over all workers.
     pub(crate) fn for_workers(batch_size: usize) -> Self {
         Self::new(3.9, batch_size)
+    }
+
+    /// A bulk handler's lists are as long as possible from the start, and never change the size.
+    pub(crate) fn for_lists(batch_size: usize) -> Self {
+        Self::new(f64::MAX, batch_size)
     }
 
     fn new(start: f64, batch_size: usize) -> Self {

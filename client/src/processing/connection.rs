@@ -77,7 +77,7 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
         }
     }
 
-    /// Does the same for a result.
+    /// Runs [`check`](Self::check) on the error of a result, and returns the result.
     pub(crate) async fn checked<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
         if let Err(error) = &result {
             self.check(error).await;

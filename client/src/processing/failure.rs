@@ -17,7 +17,7 @@ use crate::{
     verdict::{SHORTEST_POSTPONEMENT, Verdict},
 };
 
-/// The inbox gets no more characters of an error's text.
+/// An error's text is cut after this many characters.
 const LONGEST_ERROR: usize = 8_000;
 
 /// How long a message waits that is not to blame.
@@ -33,7 +33,7 @@ pub(crate) struct Failure {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It uses an attempt.
+    /// A failure that uses an attempt.
     Ordinary,
     Permanent,
     Postponed(Duration),
@@ -118,12 +118,16 @@ impl Failure {
                 )
                 .await;
         }
-        Ok(match (result?, self.kind) {
+        Ok(self.outcome(result?))
+    }
+
+    pub(super) fn outcome(&self, answer: Recorded) -> Outcome {
+        match (answer, self.kind) {
             (Recorded::Retry, Kind::Ordinary | Kind::Permanent) => Outcome::Retry,
             (Recorded::Retry, _) => Outcome::Postponed,
             (Recorded::DeadLetter, _) => Outcome::DeadLetter,
             (Recorded::Ignored, _) => Outcome::NotTaken,
-        })
+        }
     }
 
     async fn send<D: Driver>(
@@ -155,14 +159,16 @@ fn is_passing(error: &Error) -> bool {
     error.is_outage() || error.is_conflict() || matches!(error.sqlstate(), Some("55P03" | "57014"))
 }
 
-/// A wrong configuration raises these errors too. `inbox_record_failure` tells the two apart.
+/// Returns whether an error can mean an invalid message. It can also mean a wrong configuration, and
+/// `inbox_record_failure` tells the two apart.
 pub(crate) fn may_be_invalid(error: &Error) -> bool {
     error
         .sqlstate()
         .is_some_and(|it| it.starts_with("22") || it == "42704")
 }
 
-/// Returns whether a take's error is raised instead of recorded. It may never pass, and the broker's lag shows that (W10).
+/// Returns whether a take's error is raised instead of recorded. An unknown error may recur for ever, and only
+/// raising it makes that visible, as the broker's lag (W10).
 pub(crate) fn is_for_caller(error: &Error, delivery: &Delivery<'_, '_>) -> bool {
     let is_recorded = delivery.is_leased || is_passing(error) || may_be_invalid(error);
     !is_recorded && !matches!(error, Error::Handler { .. })

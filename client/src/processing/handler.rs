@@ -28,6 +28,19 @@ pub(crate) trait AnyHandler<'m, D: Driver>: Sync {
         transaction: &'t mut D::Transaction<'c>,
         message: &'t Message<'m>,
     ) -> HandlerFuture<'t>;
+
+    fn as_bulk(&self) -> Option<&dyn AnyBulkHandler<D>> {
+        None
+    }
+}
+
+/// A user's handler that takes a list.
+pub(crate) trait AnyBulkHandler<D: Driver>: Sync {
+    fn call_all<'t, 'c: 't>(
+        &'t self,
+        transaction: &'t mut D::Transaction<'c>,
+        messages: &'t [Message<'t>],
+    ) -> HandlerFuture<'t>;
 }
 
 /// Runs the handlers of one consumer.
@@ -37,14 +50,24 @@ pub(crate) struct Runner {
     /// and the inbox then hands its message out again. If that started another handler, one message that
     /// hangs would occupy every worker (W21).
     running: Mutex<HashSet<(String, Key)>>,
+    /// Whether only a call with one message counts as running. If a bulk handler hangs, the other messages of its
+    /// list must not fail for that.
+    spares_lists: bool,
 }
 
-/// Has the message's place among those that the handler would have got.
+/// Holds the index of the running message in the refused call.
 #[derive(Debug, thiserror::Error)]
 #[error("an earlier handler of this message is still running")]
 pub(crate) struct StillRunning(pub(crate) usize);
 
 impl Runner {
+    pub(crate) fn sparing_lists() -> Self {
+        Self {
+            spares_lists: true,
+            ..Self::default()
+        }
+    }
+
     /// Runs a handler for these messages of an inbox. A panic and the `timeout` are failures.
     pub(crate) async fn run(
         &self,
@@ -77,10 +100,13 @@ impl Runner {
         }
     }
 
-    fn start(&self, keys: Vec<(String, Key)>) -> Result<Started<'_>, StillRunning> {
+    fn start(&self, mut keys: Vec<(String, Key)>) -> Result<Started<'_>, StillRunning> {
         let mut running = lock(&self.running);
         if let Some(place) = keys.iter().position(|it| running.contains(it)) {
             return Err(StillRunning(place));
+        }
+        if self.spares_lists && keys.len() > 1 {
+            keys.clear();
         }
         running.extend(keys.iter().cloned());
         Ok(Started(self, keys))
@@ -105,7 +131,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("unknown reason")
 }
 
-/// When each running handler of some workers has started.
+/// The start time of each handler that the workers are running.
 #[derive(Debug, Default)]
 pub(crate) struct StartTimes(Mutex<Vec<Instant>>);
 

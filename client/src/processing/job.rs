@@ -12,19 +12,23 @@ pub(crate) struct Job<'m> {
     is_leased: bool,
     /// `false` for a plain message, even if its envelope has a context.
     is_ordered: bool,
-    /// Why it cannot be in a batch.
+    /// Why the message cannot be in a batch.
     pub(crate) runs_alone: Option<Alone>,
     /// Whether the connection was lost while its handler ran by itself.
     pub(crate) has_lost_connection: bool,
+    /// Whether the job is the last of a part, after a bulk handler's list has failed.
+    pub(crate) ends_list: bool,
+    /// Whether a list with this job has failed because of an outage.
+    pub(crate) has_met_outage: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Alone {
-    /// It may have crashed a process or the server.
+    /// The message may have crashed a process or the server.
     Suspect,
-    /// Its batch has failed.
+    /// The message may have made its batch fail.
     Failed,
-    /// It has ended the transaction of its batch, so it must not run again. This is left to record.
+    /// The handler has ended the batch's transaction, so it must not run again. The failure is not recorded yet.
     Ended(Failure),
 }
 
@@ -40,6 +44,8 @@ impl<'m> Job<'m> {
             is_leased,
             runs_alone: None,
             has_lost_connection: false,
+            ends_list: false,
+            has_met_outage: false,
         }
     }
 
@@ -64,10 +70,12 @@ impl<'m> Job<'m> {
             is_ordered: self.is_ordered,
             runs_alone: self.runs_alone,
             has_lost_connection: self.has_lost_connection,
+            ends_list: self.ends_list,
+            has_met_outage: self.has_met_outage,
         }
     }
 
-    /// Returns the context by which the inbox orders it.
+    /// Returns the context by which the inbox orders the message.
     pub(crate) fn context(&self) -> Option<&str> {
         self.message.context.as_deref().filter(|_| self.is_ordered)
     }

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::patience::{Commits, Patience};
+use super::{
+    patience::{Commits, Patience},
+    permits::Permits,
+};
 use crate::{
     driver::Isolation,
     inbox::call::{Call, Retries},
@@ -11,7 +14,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) struct Policy {
     pub(crate) name: String,
-    /// `None` leaves it to the `search_path`.
+    /// With `None`, the `search_path` finds the inbox.
     pub(crate) schema: Option<String>,
     pub(crate) retries: Retries,
     /// Whether a handler's conflict with another transaction uses an attempt.
@@ -23,9 +26,10 @@ pub(crate) struct Policy {
     pub(crate) shutdown_timeout: Option<Duration>,
     pub(crate) batch_size: usize,
     pub(crate) polls: Arc<Patience>,
-    /// For the calls that can wait for a handler.
+    /// The deadline of the calls that can wait for a handler's locks, such as a take.
     pub(crate) calls: Arc<Patience>,
     pub(crate) commits: Arc<Commits>,
+    pub(crate) permits: Arc<Permits>,
 }
 
 impl Policy {
@@ -44,6 +48,7 @@ impl Policy {
             polls: Arc::default(),
             calls: Arc::default(),
             commits: Arc::default(),
+            permits: Arc::default(),
         }
     }
 

@@ -21,14 +21,15 @@ use crate::{
     error::{Conflicts, Error, HandlerError},
     inbox::{
         delivery::{Delivery, fitting},
-        session::Setting,
+        session::{Session, Setting},
     },
 };
 
 /// A handler that takes this long in a batch may have met the `lock_timeout`, and swallowed the error (W41).
 const SLOW_HANDLER: Duration = Duration::from_millis(18);
 
-/// This frees a handler that waits, on a second connection, for a lock of its own batch (W36).
+/// A batch that is idle for this long is ended, which frees a handler that waits, on a second connection, for a
+/// lock of its own batch (W36).
 const BATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -42,20 +43,20 @@ pub(crate) struct Processor<'r, 'm, D: Driver, G> {
     pub(crate) slot: Slot<'r, D, G>,
 }
 
-/// The handler, and those who must know that it runs.
+/// Calls the user's handler, and registers each call while it runs.
 pub(crate) struct Caller<'r, 'm, D: Driver> {
     pub(crate) function: &'r dyn AnyHandler<'m, D>,
     pub(crate) runner: &'r Runner,
-    /// Those of the workers that it belongs to.
+    /// Start times of running handlers, for the workers' liveness check. `None` in the broker's loop.
     pub(crate) start_times: Option<&'r StartTimes>,
 }
 
 /// How far a batch has come.
 #[derive(Default)]
 struct Progress {
-    /// The handlers that have started, by their place.
+    /// The span of each handler that has started, with its message's index in the batch.
     observations: Vec<(usize, Observation)>,
-    /// Whether all of them have succeeded.
+    /// Whether all handlers have succeeded, so that a failure cannot be traced to one message.
     is_committing: bool,
 }
 
@@ -86,6 +87,9 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         &mut self,
         jobs: &mut [Job<'m>],
     ) -> Result<Vec<Outcome>, Error> {
+        if let Some(handler) = self.handler.function.as_bulk() {
+            return self.process_list(handler, jobs).await;
+        }
         let end = jobs.iter().position(|it| it.runs_alone.is_some());
         let length = match end.map(|end| (end, &jobs[end].runs_alone)) {
             // The messages before one that has failed stay together, although the size has shrunk since.
@@ -151,7 +155,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         }
     }
 
-    /// It gets a new connection if the old one has died (W7).
+    /// Records a failure, on a new connection if the old one has died (W7).
     async fn record(
         &mut self,
         delivery: &Delivery<'_, 'm>,
@@ -191,7 +195,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         }
     }
 
-    /// Never records a failure, whose cause may be a neighbour or the batch's own limits (W35).
+    /// A failed batch records nothing, because the cause may be another message or the batch's own limits (W35).
     async fn process_batch(&mut self, jobs: &mut [Job<'m>]) -> Vec<Outcome> {
         let (start, mut progress) = (Instant::now(), Progress::default());
         let window = self.size.window();
@@ -220,7 +224,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Processor<'r, 'm, 
         outcomes.collect()
     }
 
-    /// The message that has failed will run by itself, or each one if nobody knows which.
+    /// Shrinks the batch size, and marks the failed message to run by itself. If that is unknown, marks all.
     fn after_failed_batch(
         &self,
         jobs: &mut [Job<'m>],
@@ -306,14 +310,25 @@ impl<'m, D: Driver> Caller<'_, 'm, D> {
         transaction: &mut Transaction<'_, D>,
         delivery: &Delivery<'_, 'm>,
     ) -> Result<(), HandlerError> {
-        let _start_time = self.start_times.map(StartTimes::add);
         let handler = async {
             self.function
                 .call(&mut transaction.inner, delivery.message)
                 .await
         };
+        self.run(policy, &transaction.session, &[delivery], handler)
+            .await
+    }
+
+    pub(super) async fn run(
+        &self,
+        policy: &Policy,
+        session: &Session,
+        messages: &[&Delivery<'_, 'm>],
+        handler: impl Future<Output = Result<(), HandlerError>>,
+    ) -> Result<(), HandlerError> {
+        let _start_time = self.start_times.map(StartTimes::add);
         self.runner
-            .run(policy, &transaction.session.inbox, &[delivery], handler)
+            .run(policy, &session.inbox, messages, handler)
             .await
     }
 }

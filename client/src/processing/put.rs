@@ -19,10 +19,10 @@ use crate::{
 const MOST_REPEATS: u32 = 20;
 const LONGEST_REPEATING: Duration = Duration::from_secs(30);
 
-/// New connections may be read-only too.
+/// A read-only server gets fewer repeats, because new connections may be read-only too.
 const MOST_READ_ONLY_REPEATS: u32 = 4;
 
-/// It deduplicates, so it can be repeated if the pool's connection is dead, silent or demoted.
+/// `inbox_put` deduplicates, so the call can be repeated if the pool's connection is dead, silent or demoted.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
     policy: &Policy,
     slot: &mut Slot<'r, D, G>,

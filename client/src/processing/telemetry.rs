@@ -58,7 +58,7 @@ pub(crate) fn in_current_trace<F: Future>(future: F) -> impl Future<Output = F::
     }
 }
 
-/// One attempt at a message, by OpenTelemetry's conventions for messaging.
+/// One attempt at a message or a list, by OpenTelemetry's conventions for messaging.
 pub(crate) struct Observation {
     pub(crate) span: Span,
     #[cfg(feature = "opentelemetry")]
@@ -66,43 +66,78 @@ pub(crate) struct Observation {
 }
 
 impl Observation {
-    pub(crate) fn start(policy: &Policy, delivery: &Delivery<'_, '_>) -> Self {
+    fn new(policy: &Policy, id: Option<&str>, count: Option<usize>) -> Self {
         let span = info_span!(
             "process",
             otel.name = Empty,
             otel.kind = Empty,
             otel.status_code = Empty,
             messaging.destination.name = &*policy.name,
-            messaging.message.id = &*delivery.id,
+            messaging.message.id = id,
+            // OpenTelemetry would turn an unsigned number into text.
+            messaging.batch.message_count = count.and_then(|it| i64::try_from(it).ok()),
             inbox.outcome = Empty,
             error.type = Empty,
         );
         Self {
             #[cfg(feature = "opentelemetry")]
-            measurement: open_telemetry::Measurement::start(
-                &span,
-                &policy.name,
-                &delivery.message.headers,
-            ),
+            measurement: open_telemetry::Measurement::start(&span, &policy.name),
             span,
         }
+    }
+
+    pub(crate) fn start(policy: &Policy, delivery: &Delivery<'_, '_>) -> Self {
+        let observation = Self::new(policy, Some(&delivery.id), None);
+        #[cfg(feature = "opentelemetry")]
+        open_telemetry::join_trace(&observation.span, &delivery.message.headers);
+        observation
+    }
+
+    pub(crate) fn start_list(policy: &Policy, list: &[Delivery<'_, '_>]) -> Self {
+        let observation = Self::new(policy, None, Some(list.len()));
+        #[cfg(feature = "opentelemetry")]
+        for delivery in list {
+            open_telemetry::link_to_trace(&observation.span, &delivery.message.headers);
+        }
+        observation
     }
 
     /// `outcome` is `None` if the call fails.
     pub(crate) fn end(self, outcome: Option<Outcome>, failure: Option<&Failure>) {
         let outcome = outcome.map_or("error", Outcome::name);
-        // An error has no class in Rust.
         let failure =
             failure.filter(|it| outcome == "error" || !matches!(it.kind, Kind::Postponed(_)));
-        let error_type = failure.map(|it| it.sqlstate.as_deref().unwrap_or("_OTHER"));
-        self.span.record("inbox.outcome", outcome);
-        self.span.record("error.type", error_type);
+        self.record(outcome, failure);
         #[cfg(feature = "opentelemetry")]
-        self.measurement.end(&self.span, outcome, error_type);
+        self.measurement.count(&[outcome], failure.map(error_type));
     }
 
-    /// Its batch was rolled back. That is not counted, because the message runs again.
+    /// The span gets the outcome of the messages that the handler has had, and the metrics count each message.
+    pub(crate) fn end_list(self, outcomes: &[Outcome], failure: Option<&Failure>) {
+        let handled = outcomes.iter().find(|&&it| it != Outcome::NotTaken);
+        self.record(handled.unwrap_or(&Outcome::NotTaken).name(), failure);
+        #[cfg(feature = "opentelemetry")]
+        self.measurement.count(
+            &Vec::from_iter(outcomes.iter().map(|it| it.name())),
+            failure.map(error_type),
+        );
+    }
+
+    fn record(&self, outcome: &str, failure: Option<&Failure>) {
+        self.span.record("inbox.outcome", outcome);
+        self.span.record("error.type", failure.map(error_type));
+        #[cfg(feature = "opentelemetry")]
+        self.span
+            .record("otel.status_code", failure.and(Some("error")));
+    }
+
+    /// Ends an attempt whose batch or list was rolled back. The metrics ignore it, because its messages run again.
     pub(crate) fn end_as_repeated(self) {
         self.span.record("inbox.outcome", "repeated");
     }
+}
+
+/// An error has no class in Rust, so only its SQLSTATE can name it.
+fn error_type(failure: &Failure) -> &str {
+    failure.sqlstate.as_deref().unwrap_or("_OTHER")
 }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     deadline::{DEADLINE, within},
-    driver::{CHECK_TRANSACTION, Driver},
+    driver::{CHECK_TRANSACTION, Driver, Isolation},
     error::{Conflicts, Error, HandlerError, with_causes},
     inbox::{
         call::Call,
@@ -29,9 +29,9 @@ pub(crate) const BATCH_LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 /// The transaction in which messages are taken and handled. It rolls back when it is dropped.
 pub(crate) struct Transaction<'c, D: Driver> {
     pub(crate) inner: D::Transaction<'c>,
-    /// The take returns it.
+    /// The server process and transaction id. Empty until the take has run.
     pub(crate) session: Session,
-    /// The take applies them, which saves a round trip.
+    /// Local settings that are not applied yet. The take's statement applies them, which saves a round trip.
     settings: Vec<Setting>,
     has_lock_timeout: bool,
     /// The last statement before COMMIT. It fails unless the transaction is intact.
@@ -59,7 +59,7 @@ impl<'c, D: Driver> Transaction<'c, D> {
         })
     }
 
-    /// Begins one in which the client calls the handler.
+    /// Begins a transaction in which the client calls the handler.
     pub(crate) async fn begin_for_handler(
         policy: &Policy,
         connection: &'c mut D,
@@ -119,7 +119,7 @@ impl<'c, D: Driver> Transaction<'c, D> {
             // A deferred trigger could swallow the error, as a handler can.
             self.check = format!("{}; SELECT {}", self.check, session::RESTORE_LOCK_TIMEOUT);
         }
-        // It waits for the statements that a handler has dropped.
+        // The check gets the long deadline, because it queues behind any statement that a handler has dropped.
         let check = D::check(&mut self.inner, mem::take(&mut self.check));
         self.calls.within(self.lease, check).await
     }
@@ -166,7 +166,7 @@ impl<'c, D: Driver> Transaction<'c, D> {
             })
             .await;
             if let Ok(true) = witness.checked(is_open).await {
-                // From here on, it is right that there is no transaction.
+                // The check in `roll_back` then expects no transaction, and does not blame the handler.
                 self.session = Session::default();
             }
         }
@@ -200,7 +200,7 @@ fn failed(source: HandlerError, loss: Option<Error>) -> Error {
 /// driver can refuse its later statements, which the server then commits one by one. Each further
 /// attempt would repeat those, so the failure is permanent.
 ///
-/// It has only the text of the handler's error, whose SQLSTATE could make somebody try again.
+/// Only the text of the handler's error is kept, because the SQLSTATE of a conflict would cause a retry.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the handler has ended its transaction, and what it wrote afterwards may have been committed"
@@ -223,21 +223,35 @@ pub(crate) async fn store<'a, D: Driver, T>(
     connection: &mut D,
     call: Call<'a, T>,
 ) -> Result<T, Error> {
-    let call = policy
-        .qualify(call)
-        .with_settings(&[Setting::call_lock_timeout(policy.lease)]);
+    let answer = store_all(policy, connection, vec![call]).await?.pop();
+    answer.ok_or_else(|| Error::database("a call has returned no answer"))
+}
+
+/// Runs several such calls in one transaction. At a role's default of SERIALIZABLE, recording a conflict would often
+/// conflict too, so the level is always READ COMMITTED.
+pub(super) async fn store_all<'a, D: Driver, T>(
+    policy: &'a Policy,
+    connection: &mut D,
+    calls: Vec<Call<'a, T>>,
+) -> Result<Vec<T>, Error> {
+    let settings = [Setting::call_lock_timeout(policy.lease)];
+    let prepare = |call| policy.qualify(call).with_settings(&settings);
+    let calls = Vec::from_iter(calls.into_iter().map(prepare));
     let mut conflicts = Conflicts::new();
     loop {
         let storing = async {
             drop(policy.commits.turn().await?);
-            let mut transaction = connection.begin(None).await?;
-            let running = call.try_in(D::handle(&mut transaction));
-            let result = policy.calls.within(policy.lease, running).await?;
+            let mut transaction = connection.begin(Some(Isolation::ReadCommitted)).await?;
+            let mut answers = Vec::new();
+            for call in &calls {
+                let running = call.try_in(D::handle(&mut transaction));
+                answers.push(policy.calls.within(policy.lease, running).await?);
+            }
             policy
                 .commits
                 .run(policy.lease, D::commit(transaction))
                 .await?;
-            Ok(result)
+            Ok(answers)
         };
         match storing.await {
             Err(error) if conflicts.may_retry(&error).await => {}

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{lock::lock, processing::handler::StartTimes};
 
-/// Those of one consumer and its clones.
+/// The running calls of `work`, for one consumer and its clones.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Activities(Arc<Mutex<Vec<Arc<Activity>>>>);
 
@@ -53,7 +53,8 @@ impl Activities {
         answers.peek().is_some() && answers.all(|is_alive| is_alive)
     }
 
-    /// Follows the broker's messages, of which so many were not taken.
+    /// Runs after the broker's loop has passed messages. Wakes workers from a long wait, and lets busy ones catch up
+    /// with the `not_taken` messages, which may have been stored.
     pub(crate) async fn after_delivery(&self, not_taken: usize) {
         lock(&self.0)
             .iter()
@@ -70,9 +71,9 @@ impl Activities {
         }
     }
 
-    /// Does the same without the limit for a whole call. A reader with many tasks carries more traffic than the
-    /// workers can, so with one call a second, it could stay ahead of them for good.
-    pub(crate) async fn after_concurrent_delivery(&self, not_taken: usize) {
+    /// Does the same without the limit of a second for the whole call. A reader with many tasks or a bulk handler
+    /// carries more traffic than the workers can, so with one call a second, it could stay ahead of them for good.
+    pub(crate) async fn after_fast_delivery(&self, not_taken: usize) {
         self.after_delivery(not_taken % MESSAGES_PER_WAIT).await;
         for _ in 0..not_taken / MESSAGES_PER_WAIT {
             self.after_delivery(MESSAGES_PER_WAIT).await;

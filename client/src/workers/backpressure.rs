@@ -11,11 +11,11 @@ use crate::lock::lock;
 const CREDITS_PER_MESSAGE: usize = 2;
 
 /// How long the reader waits for one message, and for a whole batch. Workers that have finished
-/// nothing for the first time are slow for another reason than the reader.
+/// nothing for `WAIT_PER_MESSAGE` are slow for another reason than the reader.
 pub(super) const WAIT_PER_MESSAGE: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// One wait gives so many messages their full time.
+/// The most messages for which one wait is not cut short by `LONGEST_WAIT`.
 pub(super) const MESSAGES_PER_WAIT: usize =
     (LONGEST_WAIT.as_millis() / WAIT_PER_MESSAGE.as_millis()) as usize;
 
@@ -36,7 +36,7 @@ impl Backpressure {
         }
     }
 
-    /// The workers call it when they have finished messages, and with 0 when they may have become idle.
+    /// Adds credits for finished messages. The workers also report 0 when they may have become idle.
     pub(super) fn report(&self, finished: usize) {
         let mut credits = lock(&self.credits);
         *credits = self.most_credits.min(*credits + finished);

@@ -32,7 +32,7 @@ use crate::{
 /// If giving a message back has to wait longer than this, another process is running it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// No more interrupted messages are remembered. Others may have finished them since.
+/// Limits `Leases::interrupted`, from which nothing removes the messages that another process has finished.
 const MOST_INTERRUPTED: usize = 20_000;
 
 /// The messages of a poll, or one worker's part of them.
@@ -45,9 +45,9 @@ pub(crate) struct Share {
 
 #[derive(Debug, Clone)]
 enum Abandoned {
-    /// Its transaction may still be open on the server, and hold the messages after it.
+    /// The session of a closed connection, whose open transaction may still lock the runs that follow in the queue.
     Session(Session),
-    /// Its messages have no content.
+    /// The leased messages of one context, without their content.
     Run(Vec<Message<'static>>),
 }
 
@@ -55,9 +55,9 @@ enum Abandoned {
 pub(crate) struct Leases {
     /// Whether a poll commits without a round trip of its own, and so also if its answer is lost.
     polls_in_one_statement: bool,
-    /// Nothing is polled until it is empty, so it stays short.
+    /// What must be given back. The queue stays short, because nothing is polled until it is empty.
     abandoned: Mutex<VecDeque<Abandoned>>,
-    /// Only its holder removes entries of `abandoned`, each after it is given back.
+    /// Only the holder of this mutex removes entries of `abandoned`, each after it is given back.
     giving_back: tokio::sync::Mutex<()>,
     /// The messages whose last handler has lost its connection, without a recorded failure.
     interrupted: Mutex<HashSet<Option<RecordNumber>>>,
@@ -133,7 +133,7 @@ impl Leases {
         Ok(Share::default())
     }
 
-    /// Polls without regard for the gate.
+    /// Polls at once, even while the process runs a suspect.
     pub(crate) async fn lease<D: Driver>(
         &self,
         policy: &Policy,

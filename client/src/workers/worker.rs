@@ -19,6 +19,7 @@ use crate::{
         handler::AnyHandler,
         job::Job,
         outcome::Outcome,
+        permits::Permit,
         processor::{Caller, Processor},
     },
 };
@@ -72,7 +73,7 @@ impl Workers {
 struct Worker<'r, 'm, D: Driver, G> {
     workers: &'r Workers,
     processor: Processor<'r, 'm, D, G>,
-    /// The messages whose leases it has to end. They outlive the future that works on them, so that none
+    /// The messages whose leases this worker must end. They outlive the future that works on them, so that none
     /// is forgotten when that fails or is dropped.
     jobs: Vec<Job<'m>>,
 }
@@ -111,7 +112,9 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
 
     async fn work(&mut self) -> Result<(), Error> {
         let workers = self.workers;
-        while !workers.stop.is_cancelled() {
+        while !workers.stop.is_cancelled()
+            && let Some(_permit) = workers.stop.run_until_cancelled(self.permit()).await
+        {
             let connection = match self.processor.slot.get().await {
                 Err(_) if workers.stop.is_cancelled() => break,
                 result => result?,
@@ -126,7 +129,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
             workers.idle.fetch_add(1, Relaxed);
             result?;
 
-            // This does not wait for the next poll, because the gate may be closed, or the workers stopping.
+            // Unstarted messages are given back now: a suspect can delay the next poll, and a stop prevents it.
             workers.leases.abandon(&mem::take(&mut self.jobs));
             if workers.stop.is_cancelled() {
                 workers.abandon_shares().await;
@@ -139,6 +142,16 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
             }
         }
         Ok(())
+    }
+
+    /// A worker queues again after each share, and keeps its connection only if it need not wait.
+    async fn permit(&mut self) -> Permit {
+        let (reserve, pool) = (&self.workers.reserve, &self.workers.policy.permits);
+        if let Some(permit) = reserve.try_acquire(pool) {
+            return permit;
+        }
+        self.processor.slot.release();
+        reserve.acquire(pool).await
     }
 
     async fn work_on_share(&mut self) -> Result<(), Error> {

@@ -13,14 +13,17 @@ use anyhow::{Result, ensure};
 use bb8_postgres::PostgresConnectionManager;
 use deadpool_postgres::Pool;
 use inbox_test_support::wait_for;
-use sequential_inbox_client::{Message, consumer::Outcome};
+use sequential_inbox_client::{
+    Message,
+    consumer::{Consumer, Outcome},
+};
 use tokio::{task::block_in_place, time::sleep};
 use tokio_postgres::{NoTls, Transaction};
 use tracing::{Instrument, Span, info_span, instrument::WithSubscriber};
 use tracing_subscriber::{Registry, registry::LookupSpan};
 
 use crate::{
-    consumer::inbox,
+    consumer::{inbox, run_payload},
     setting::{Inbox, stream},
 };
 
@@ -75,21 +78,40 @@ async fn a_dropped_call_ends_its_handlers_and_starts_no_others() {
     assert_eq!(database.count("inbox_claims"), 0);
 }
 
+/// The pool has one permit, which the outer handler's task holds.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_small_pool_keeps_a_connection_for_others() {
-    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, pool: Pool) -> Result<()> {
-        Ok(pool.get().await?.batch_execute("SELECT").await?)
+async fn a_call_from_a_handler_waits_for_no_permit() {
+    async fn outer(_: &mut Transaction<'_>, _: &Message<'_>, inner: Consumer<Pool>) -> Result<()> {
+        let messages = ["a", "b"].map(|id| Message::new("noted", id, b"SELECT"));
+        ensure!(inner.process_batch(&messages).await? == [Outcome::Processed; 2]);
+        Ok(())
     }
     let database = Inbox::with_stream();
-    let pool = database.pool(3);
-    let consumer = inbox(pool.clone())
-        .consumer("stream", handler, pool)
-        .concurrency(16)
+    let inbox = inbox(database.pool(2));
+    let inner = inbox.consumer("notes", run_payload, ()).concurrency(2);
+    let consumer = inbox
+        .consumer("stream", outer, inner)
+        .concurrency(2)
         .timeout(Duration::from_secs(60));
-    assert_eq!(
-        consumer.process_batch(&stream(6, 6)).await.unwrap(),
-        [Outcome::Processed; 6]
-    );
+    let outcomes = consumer.process_batch(&stream(1, 1)).await.unwrap();
+    assert_eq!(outcomes, [Outcome::Processed]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_concurrency_the_workers_can_have_the_whole_pool() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, started: Counter) -> Result<()> {
+        started.fetch_add(1, SeqCst);
+        pending().await
+    }
+    let (database, started) = (Inbox::with_stream(), Counter::default());
+    let consumer = inbox(database.pool(2))
+        .consumer("stream", handler, started.clone())
+        .shutdown_timeout(Duration::ZERO);
+    for message in stream(2, 2) {
+        consumer.put(&message).await.unwrap();
+    }
+    let both_run = async { block_until("two handlers", || started.load(SeqCst) == 2) };
+    consumer.work(2, both_run).await.unwrap();
 }
 
 /// Others hold the pool's connections: at first all, and then all but one.

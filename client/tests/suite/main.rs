@@ -6,6 +6,7 @@
 
 #[allow(deprecated)]
 mod begin;
+mod bulk;
 mod calls;
 #[allow(deprecated)]
 mod commit;

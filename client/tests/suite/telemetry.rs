@@ -10,7 +10,7 @@ use opentelemetry_sdk::{
         data::{AggregatedMetrics, MetricData},
     },
     propagation::TraceContextPropagator,
-    trace::{InMemorySpanExporter, SdkTracerProvider},
+    trace::{InMemorySpanExporter, SdkTracerProvider, SpanData},
 };
 use sequential_inbox_client::{Message, consumer::Outcome};
 use serde_json::json;
@@ -31,6 +31,39 @@ async fn handler(db: &mut PgConnection, message: &Message<'_>, (): ()) -> sqlx::
         sqlx::query("SELECT 1 / 0").execute(db).await?;
     }
     Ok(())
+}
+
+async fn bulk(_: &mut PgConnection, list: &[Message<'_>], (): ()) -> anyhow::Result<()> {
+    anyhow::ensure!(list.iter().all(|it| it.id != "failing"));
+    Ok(())
+}
+
+/// Processes a list with a duplicate, and one that fails.
+async fn process_lists(database: &Inbox) {
+    let consumer = inbox(sqlx_pool(database)).bulk_consumer("lists", bulk, ());
+    let headers = json!({"traceparent": format!("00-{TRACE}-b7ad6b7169203331-01")});
+    let message = |id| Message::new("placed", id, b"SECRET").headers(headers.clone());
+    consumer
+        .process_batch(&["a", "a", "b"].map(message))
+        .await
+        .unwrap();
+    consumer
+        .process_batch(&["c", "failing"].map(message))
+        .await
+        .unwrap();
+}
+
+fn assert_links_of_lists(spans: &[SpanData]) {
+    let lists = spans.iter().filter(|it| !it.links.is_empty()).map(|span| {
+        let traces = span.links.iter().map(|it| it.span_context.trace_id());
+        let links = traces.filter(|it| it.to_string() == TRACE).count();
+        let fields = ["messaging.batch.message_count", "inbox.outcome"]
+            .map(|it| value(span.attributes.iter(), it));
+        format!("{}, {links} links", fields.join(" "))
+    });
+    let mut lists = Vec::from_iter(lists);
+    lists.sort();
+    assert_eq!(lists, ["2 repeated, 2 links", "3 processed, 3 links"]);
 }
 
 fn value<'a>(mut attributes: impl Iterator<Item = &'a KeyValue>, key: &str) -> String {
@@ -82,6 +115,7 @@ async fn each_attempt_is_counted_and_is_a_span_in_the_trace_of_its_message() {
         for message in consumer.poll(10).await.unwrap() {
             consumer.process(&message).await.unwrap();
         }
+        process_lists(&database).await;
         request
             .context()
             .span()
@@ -100,6 +134,7 @@ async fn each_attempt_is_counted_and_is_a_span_in_the_trace_of_its_message() {
 
     let mut spans = spans.get_finished_spans().unwrap();
     assert!(!format!("{spans:?}").contains("SECRET"));
+    assert_links_of_lists(&spans);
     spans.retain(|it| it.name == "process traced" && it.span_kind == SpanKind::Consumer);
     assert_eq!(
         value(spans[0].attributes.iter(), "messaging.system"),
@@ -147,16 +182,21 @@ async fn each_attempt_is_counted_and_is_a_span_in_the_trace_of_its_message() {
         for (attributes, count) in points {
             let [name, outcome] = ["messaging.destination.name", "inbox.outcome"]
                 .map(|it| value(attributes.iter().copied(), it));
-            counts
-                .extend((name == "traced").then(|| format!("{} {outcome} {count}", metric.name())));
+            if ["lists", "traced"].contains(&&*name) {
+                counts.push(format!("{} {name} {outcome} {count}", metric.name()));
+            }
         }
     }
     counts.sort();
     let expected = ["client.consumed.messages", "process.duration"].map(|it| {
         [
-            format!("messaging.{it} processed 2"),
-            format!("messaging.{it} retry 1"),
+            "lists not_taken 1",
+            "lists processed 3",
+            "lists retry 1",
+            "traced processed 2",
+            "traced retry 1",
         ]
+        .map(|count| format!("messaging.{it} {count}"))
     });
     assert_eq!(counts, expected.concat());
 }

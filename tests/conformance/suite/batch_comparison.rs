@@ -1,4 +1,4 @@
-//! A batch is only a shortcut: for random lists of messages, `process_batch` must leave what `process` leaves.
+//! Batches and bulk handlers are only shortcuts: for random messages, `process_batch` must leave what `process` leaves.
 //! `BATCH_SEEDS=200` tries more lists.
 
 use std::env;
@@ -23,6 +23,15 @@ const FAULTS: [&str; 12] = [
 
 /// These handlers update a row that another service holds. The last two catch the errors of that update.
 const CONTENTION: [&str; 3] = ["contended", "contended_caught", "contended_at_commit"];
+
+/// What the random lists can contain.
+struct Mix {
+    contexts: &'static [&'static str],
+    faults: Vec<&'static str>,
+    /// How many of the first messages can get a fault.
+    reach: usize,
+    seeds: u64,
+}
 
 /// SplitMix64.
 struct Dice(u64);
@@ -51,10 +60,11 @@ fn declare(run: &mut Run, consumer: &str, ordering: &str) {
     ));
 }
 
-/// Returns three steps of two contexts, a little out of order, with duplicates and sometimes an invalid message.
-fn deliveries(dice: &mut Dice, consumer: &str, ordering: &str) -> Vec<Message> {
+/// Returns three steps of each context, a little out of order, with duplicates and sometimes an invalid message.
+fn deliveries(dice: &mut Dice, mix: &Mix, consumer: &str, ordering: &str) -> Vec<Message> {
     let mut list = Vec::new();
-    for (step, context) in [1, 2, 3].into_iter().flat_map(|it| [(it, "a"), (it, "b")]) {
+    let in_each_context = |step| mix.contexts.iter().map(move |&it| (step, it));
+    for (step, context) in (1..=3).flat_map(in_each_context) {
         list.push(Message {
             consumer: consumer.into(),
             id: Some(format!("{context}{step}")),
@@ -67,7 +77,8 @@ fn deliveries(dice: &mut Dice, consumer: &str, ordering: &str) -> Vec<Message> {
         });
     }
     for _ in 0..dice.below(3) {
-        list.swap(dice.below(6), dice.below(6));
+        let length = list.len();
+        list.swap(dice.below(length), dice.below(length));
     }
     for _ in 0..dice.below(3) {
         let copy = list[dice.below(list.len())].clone();
@@ -96,17 +107,18 @@ fn state(run: &mut Run, consumer: &str) -> Vec<String> {
 }
 
 /// Plays the list of this seed to a new consumer. Returns the outcomes and the state, also after a poll without faults.
-fn play(run: &mut Run, ordering: &str, seed: u64, is_batch: bool) -> Vec<String> {
+fn play(run: &mut Run, mix: &Mix, ordering: &str, seed: u64, is_batch: bool) -> Vec<String> {
     let (dice, consumer) = (&mut Dice(seed), &format!("{ordering}-{seed}-{is_batch}"));
     declare(run, consumer, ordering);
-    let messages = deliveries(dice, consumer, ordering);
-    let faults = FAULTS.len() - usize::from(run.example.has(Trait::OneConnection));
+    let messages = deliveries(dice, mix, consumer, ordering);
     for _ in 0..dice.below(3) {
-        run.plan_always(&messages[dice.below(4)], CONTENTION[dice.below(3)]);
+        run.plan_always(&messages[dice.below(mix.reach)], CONTENTION[dice.below(3)]);
     }
     for _ in 0..dice.below(3) {
-        // Only the first four are sure to be in a batch.
-        run.plan_always(&messages[dice.below(4)], FAULTS[dice.below(faults)]);
+        run.plan_always(
+            &messages[dice.below(mix.reach)],
+            mix.faults[dice.below(mix.faults.len())],
+        );
     }
 
     let _rival = Rival::start(&run.database);
@@ -132,12 +144,41 @@ fn play(run: &mut Run, ordering: &str, seed: u64, is_batch: bool) -> Vec<String>
 }
 
 pub fn a_batch_leaves_what_single_messages_leave(run: &mut Run, ordering: &str) {
-    let count = env::var("BATCH_SEEDS").map_or(5, |it| it.parse().unwrap());
+    let mut faults = FAULTS.to_vec();
+    faults.retain(|&it| it != "disconnect" || !run.example.has(Trait::OneConnection));
+    // Only the first four messages are sure to be in a batch.
+    let mix = Mix {
+        contexts: &["a", "b"],
+        faults,
+        reach: 4,
+        seeds: 5,
+    };
+    compare(run, &mix, ordering);
+}
+
+/// With more than eight messages, the parts of a failed list are lists too.
+pub fn compare_lists(run: &mut Run, ordering: &str) {
+    let mut faults = FAULTS.to_vec();
+    if run.example.has(Trait::RawConnection) {
+        // Ending the transaction then fails the whole list.
+        faults.retain(|it| !["commit", "rollback"].contains(it));
+    }
+    let mix = Mix {
+        contexts: &["a", "b", "c", "d"],
+        faults,
+        reach: 12,
+        seeds: 3,
+    };
+    compare(run, &mix, ordering);
+}
+
+fn compare(run: &mut Run, mix: &Mix, ordering: &str) {
+    let count = env::var("BATCH_SEEDS").map_or(mix.seeds, |it| it.parse().unwrap());
     // Each ordering gets other seeds.
     let start = 1000 * ordering.bytes().map(u64::from).sum::<u64>();
     for seed in start..start + count {
-        let single = play(run, ordering, seed, false);
-        let batch = play(run, ordering, seed, true);
+        let single = play(run, mix, ordering, seed, false);
+        let batch = play(run, mix, ordering, seed, true);
         assert!(
             batch == single,
             "seed {seed}: one by one {single:#?}, but as a batch {batch:#?}"

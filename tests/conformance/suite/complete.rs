@@ -84,6 +84,7 @@ pub fn each_failure_uses_an_attempt(run: &mut Run, consumer: &str) {
         "commit",
         "rollback",
         "deferred",
+        "over_limit_at_commit",
     ] {
         if ["commit", "rollback"].contains(&fault) && run.example.has(Trait::RawConnection) {
             continue; // these are dead letters at once

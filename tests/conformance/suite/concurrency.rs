@@ -16,7 +16,7 @@ pub const CONCURRENCY: &str = "INBOX_CONCURRENCY";
 const PROCESSED: &str = "processed";
 
 /// Calls `process_batch` without waiting for its answer. The handlers of `held` wait until `finish_call`.
-fn begin_call(run: &mut Run, messages: &[Message], held: &[&Message]) {
+pub fn begin_call(run: &mut Run, messages: &[Message], held: &[&Message]) {
     run.execute(&format!("SELECT pg_advisory_lock({HANDLERS})"));
     held.iter().for_each(|it| run.plan_always(it, "hang"));
     messages.iter().for_each(|it| run.insist("queue", it));
@@ -30,7 +30,7 @@ fn finish_call(run: &mut Run) -> String {
 }
 
 #[track_caller]
-fn expect_outcomes(run: &mut Run, expected: &[&str]) {
+pub fn expect_outcomes(run: &mut Run, expected: &[&str]) {
     assert_eq!(finish_call(run), format!("ok {}", expected.join(" ")));
 }
 
@@ -174,20 +174,6 @@ pub fn nothing_starts_after_an_error(example: Example, edition: Edition) {
     run.execute("DELETE FROM fault; DELETE FROM slowness");
     run.deliver_batch(&messages);
     run.expect_effects(&messages);
-}
-
-/// The driver's pool has 10 connections, which its workers need too.
-pub fn a_small_pool_is_only_slower(example: Example, edition: Edition) {
-    let run = &mut Run::with(edition.database(), example, (CONCURRENCY, "16"));
-    work::start(run, "work");
-    let messages = Vec::from_iter((0..20).map(|it| first(&format!("crowd-{it}"))));
-    begin_call(run, &messages, &Vec::from_iter(&messages));
-    // Three workers, their poll and a spare connection leave five. The sequence counts from 0.
-    until(run, "SELECT last_value + 1 >= 5 FROM calls");
-    let stored = line(CONSUMER, "stored", 3);
-    store(run, &stored, 0);
-    expect_outcomes(run, &[PROCESSED; 20]);
-    work::expect(run, &[messages, stored].concat());
 }
 
 /// One call stores early messages of 16 contexts, more than the workers finish in a second. If it returned before they

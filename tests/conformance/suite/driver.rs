@@ -50,6 +50,7 @@ pub enum Trait {
     AdaptiveBatches,
     LongDelays,
     Concurrency,
+    Bulk,
 }
 
 impl Trait {
@@ -70,6 +71,7 @@ impl Trait {
             "batches" => Self::Batches,
             "long_delays" => Self::LongDelays,
             "concurrency" => Self::Concurrency,
+            "bulk" => Self::Bulk,
             _ => panic!("there is no trait {name}"),
         }
     }
@@ -104,7 +106,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 impl Example {
     pub fn has(self, wanted: Trait) -> bool {
         const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays batches";
-        const PYTHON: &str = "dynamic_types signals fork concurrency";
+        const PYTHON: &str = "dynamic_types signals fork concurrency bulk";
         const RUST: &str = "raw_connection cancellation long_delays batches";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
@@ -119,7 +121,7 @@ impl Example {
             Self::SqlalchemySync => &[PACKAGE, PYTHON, "escaping_connection commit_callbacks"],
             Self::Typescript => &[
                 PACKAGE,
-                "dynamic_types signals escaping_connection cancellation concurrency",
+                "dynamic_types signals escaping_connection cancellation concurrency bulk",
             ],
             Self::Spring => &[
                 PACKAGE,
@@ -127,7 +129,7 @@ impl Example {
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
             Self::RustOrYours => &[RUST, "one_connection"],
-            Self::RustSqlx | Self::RustTokioPostgres => &[RUST, "concurrency"],
+            Self::RustSqlx | Self::RustTokioPostgres => &[RUST, "concurrency bulk"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],

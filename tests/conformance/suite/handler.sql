@@ -51,6 +51,8 @@ CREATE FUNCTION at_commit() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     CASE NEW.fault
         WHEN 'serialization_at_commit' THEN RAISE serialization_failure;
+        WHEN 'over_limit_at_commit' THEN RAISE configuration_limit_exceeded;
+        WHEN 'disk_full_at_commit' THEN RAISE disk_full;
         WHEN 'contended_at_commit' THEN PERFORM count_if_possible();
         WHEN 'disconnect_at_commit' THEN PERFORM disconnect();
         WHEN 'slow_at_commit' THEN PERFORM pg_sleep(0.3);
@@ -73,6 +75,7 @@ BEGIN
     CASE planned
         WHEN 'sql_error' THEN RAISE check_violation;
         WHEN 'sql_error_with_payload' THEN RAISE check_violation USING MESSAGE = encode($4, 'escape');
+        WHEN 'first_attempt' THEN ASSERT coalesce($9, 0) > 0;
         WHEN 'serialization' THEN RAISE serialization_failure;
         WHEN 'disk_full' THEN RAISE disk_full;
         WHEN 'out_of_memory' THEN RAISE out_of_memory;
@@ -80,7 +83,9 @@ BEGIN
         WHEN 'contended_caught' THEN PERFORM count_if_possible();
         WHEN 'slow' THEN PERFORM pg_sleep(0.02);
         WHEN 'disconnect' THEN PERFORM disconnect();
-        WHEN 'hang' THEN PERFORM pg_advisory_xact_lock_shared(1);
+        WHEN 'hang', 'borrow' THEN PERFORM pg_advisory_xact_lock_shared(1);
+        WHEN 'lock_a' THEN PERFORM pg_advisory_xact_lock(11);
+        WHEN 'lock_b' THEN PERFORM pg_advisory_xact_lock(12);
         -- COMMIT succeeds, and then waits for a standby that does not exist.
         WHEN 'hanging_commit' THEN SET LOCAL synchronous_commit = on;
         ELSE NULL;

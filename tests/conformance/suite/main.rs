@@ -3,8 +3,10 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod backlogs;
 mod batch_comparison;
 mod batches;
+mod bulk;
 mod cases;
 mod catching_up;
 mod complete;
@@ -19,6 +21,7 @@ mod nats;
 mod needs_cpu;
 mod outages;
 mod polls;
+mod pools;
 mod process;
 mod recovery;
 mod refusals;

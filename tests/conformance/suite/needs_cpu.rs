@@ -42,6 +42,25 @@ macro_rules! recovery_test {
     };
 }
 
+/// Makes the tests of a bulk handler's large backlogs. They take minutes, so they count as repeats of the recovery.
+macro_rules! backlog_tests {
+    ($example:ident) => {
+        mod repeats {
+            #[test]
+            fn lists_catch_up_with_many_contexts() {
+                crate::needs_cpu::alone(crate::backlogs::many_contexts, crate::Example::$example);
+            }
+
+            #[test]
+            fn lists_store_little_with_few_contexts() {
+                crate::needs_cpu::alone(crate::backlogs::few_contexts, crate::Example::$example);
+            }
+        }
+    };
+}
+
+backlog_tests!(RustSqlx);
+
 tests! {
     rust_sqlx: RustSqlx => [process_with_inbox_sql];
     rust_tokio_postgres: RustTokioPostgres => [batches_with_inbox_sql];
@@ -51,6 +70,8 @@ tests! {
 mod tools {
     /// Python's consumers share their rules, so fewer tests of recovery cover what differs: how they get a connection.
     mod python {
+        backlog_tests!(Psycopg);
+
         tests! {
             psycopg: Psycopg => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
             asyncio: Asyncio => [process_with_inbox_sql];
@@ -61,6 +82,8 @@ mod tools {
     }
 
     mod node {
+        backlog_tests!(Typescript);
+
         tests! {
             typescript: Typescript => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
         }

@@ -189,14 +189,16 @@ pub fn a_full_disk_makes_no_suspect(run: &mut Run) {
 }
 
 pub fn a_full_disk_uses_no_attempt(run: &mut Run, consumer: &str) {
-    let messages = steps(consumer, "full-disk");
-    run.plan(&messages[0], "disk_full", 1);
-    run.outcome("deliver", &messages[0]);
-    run.demand(
-        "the message must be stored, without a used attempt",
-        "SELECT attempts = 0 FROM inbox.inbox_messages",
-    );
-    run.expect(consumer, &messages[..1]);
+    for fault in ["disk_full", "disk_full_at_commit"] {
+        let messages = steps(consumer, fault);
+        run.plan(&messages[0], fault, 1);
+        run.outcome("deliver", &messages[0]);
+        run.demand(
+            "the message must be stored, without a used attempt",
+            "SELECT attempts = 0 FROM inbox.inbox_messages",
+        );
+        run.expect(consumer, &messages[..1]);
+    }
 }
 
 /// More than a pool has connections.

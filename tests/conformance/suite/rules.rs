@@ -12,11 +12,11 @@ use inbox_test_support::Database;
 use crate::{
     batch_comparison,
     batches::{self, BATCHES},
-    cases, catching_up, complete, concurrency,
+    bulk, cases, catching_up, complete, concurrency,
     driver::{Example, Trait, Trait::*},
     handlers, leases, lifecycle,
     message::CONSUMERS,
-    outages, polls, refusals,
+    outages, polls, pools, refusals,
     report::{MANUAL, Report},
     run::Run,
     server::{Edition, cluster},
@@ -83,6 +83,7 @@ const CASES: &[Case] = cases! {
     6: Calls(handlers::panic, TWO) if Complete;
     6: Calls(complete::each_failure_uses_an_attempt, ONE) if Complete;
     6: Work(work::failures_follow_the_policy);
+    6: Own(pools::failures_are_recorded_at_read_committed);
     7: Calls(cases::killed_connection, TWO);
     7: Calls(cases::unknown_commit, TWO);
     7: Calls(handlers::always_loses_its_connection, TWO) if Complete;
@@ -187,8 +188,14 @@ const CASES: &[Case] = cases! {
     42: Own(concurrency::contexts_overlap_and_stay_whole) if Concurrency;
     42: Own(concurrency::batches_overlap) if Concurrency && Batches;
     42: Own(concurrency::nothing_starts_after_an_error) if Concurrency;
-    42: Own(concurrency::a_small_pool_is_only_slower) if Concurrency;
+    42: Own(pools::a_small_pool_is_only_slower) if Concurrency;
+    42: Own(pools::a_full_server_is_only_slower) if Concurrency;
+    42: Own(pools::serializable_runs_in_turn) if Concurrency;
     42: Quick(concurrency::sixteen_tasks_do_not_outrun_the_workers) if Concurrency;
+    43: Own(bulk::a_failed_list_is_split_in_order) if Bulk;
+    43: Own(bulk::the_neighbours_of_a_hung_message_run) if Bulk;
+    43: Own(bulk::lists_run_at_once_and_survive_a_deadlock) if Bulk && Concurrency;
+    43: Own(bulk::lists_leave_what_single_messages_leave) if Bulk;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

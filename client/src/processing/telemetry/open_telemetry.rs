@@ -67,25 +67,33 @@ pub(crate) fn with_trace_context(mut message: Message<'_>) -> Message<'_> {
     message
 }
 
+/// Moves a span into the trace that the headers name. If the current span is in that trace, it is the closer parent.
+pub(super) fn join_trace(span: &Span, headers: &Json) {
+    let trace_of = |context: &Context| context.span().span_context().trace_id();
+    if let Some(named) = context_in(headers)
+        && trace_of(&named) != trace_of(&Span::current().context())
+    {
+        // This fails if the application has no layer for OpenTelemetry.
+        _ = span.set_parent(named);
+    }
+}
+
+pub(super) fn link_to_trace(span: &Span, headers: &Json) {
+    if let Some(named) = context_in(headers) {
+        span.add_link(named.span().span_context().clone());
+    }
+}
+
 pub(super) struct Measurement {
     consumer: String,
     start: Instant,
 }
 
 impl Measurement {
-    /// Also moves the span into the trace that the headers name. If the current span is in that trace,
-    /// it is the closer parent.
-    pub(super) fn start(span: &Span, consumer: &str, headers: &Json) -> Self {
+    pub(super) fn start(span: &Span, consumer: &str) -> Self {
         span.record("otel.name", format!("process {consumer}"));
         span.record("otel.kind", "consumer");
-        let trace_of = |context: &Context| context.span().span_context().trace_id();
-        if let Some(named) = context_in(headers)
-            && trace_of(&named) != trace_of(&Span::current().context())
-        {
-            // This fails if the application has no layer for OpenTelemetry.
-            _ = span.set_parent(named);
-        }
-        // As fields, they would be in each line that a handler logs.
+        // As fields of the span, these attributes would be in each line that a handler logs.
         ATTRIBUTES
             .iter()
             .for_each(|&(name, value)| span.set_attribute(name, value));
@@ -96,21 +104,24 @@ impl Measurement {
     }
 
     /// The instruments are looked up each time, because the application can set its provider later.
-    pub(super) fn end(self, span: &Span, outcome: &'static str, error_type: Option<&str>) {
-        span.record("otel.status_code", error_type.and(Some("error")));
+    pub(super) fn count(self, outcomes: &[&'static str], error_type: Option<&str>) {
+        let meter = global::meter(SCOPE);
+        let consumed = meter.u64_counter("messaging.client.consumed.messages");
+        let consumed = consumed.with_unit("{message}").build();
+        let duration = meter.f64_histogram("messaging.process.duration");
+        let duration = duration
+            .with_unit("s")
+            .with_boundaries(BUCKETS.into())
+            .build();
+        let seconds = self.start.elapsed().as_secs_f64();
         let mut attributes = Vec::from(ATTRIBUTES.map(|(name, value)| KeyValue::new(name, value)));
         attributes.push(KeyValue::new("messaging.destination.name", self.consumer));
-        attributes.push(KeyValue::new("inbox.outcome", outcome));
         attributes.extend(error_type.map(|it| KeyValue::new("error.type", it.to_owned())));
-        let meter = global::meter(SCOPE);
-        let consumed = meter
-            .u64_counter("messaging.client.consumed.messages")
-            .with_unit("{message}");
-        consumed.build().add(1, &attributes);
-        let duration = meter
-            .f64_histogram("messaging.process.duration")
-            .with_unit("s");
-        let duration = duration.with_boundaries(BUCKETS.into()).build();
-        duration.record(self.start.elapsed().as_secs_f64(), &attributes);
+        for &outcome in outcomes {
+            attributes.push(KeyValue::new("inbox.outcome", outcome));
+            consumed.add(1, &attributes);
+            duration.record(seconds, &attributes);
+            attributes.pop();
+        }
     }
 }

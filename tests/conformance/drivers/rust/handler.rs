@@ -1,6 +1,6 @@
 //! The handler of ../../README.md, for both drivers.
 
-use std::{process, time::Duration};
+use std::{process, sync::OnceLock, time::Duration};
 
 use sequential_inbox_client::{HandlerError, Message, Permanent, Postpone, inbox};
 use sqlx::PgConnection;
@@ -13,6 +13,10 @@ pub const HOUR: Duration = Duration::from_secs(3600);
 pub const EFFECT: &str = "SELECT effect($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 
 pub static RELEASE: Notify = Notify::const_new();
+
+// The consumers' pool, for the fault `borrow`.
+pub static SQLX_POOL: OnceLock<sqlx::PgPool> = OnceLock::new();
+pub static DEADPOOL: OnceLock<deadpool_postgres::Pool> = OnceLock::new();
 
 pub enum Db<'t, 'c> {
     TokioPostgres(&'t Transaction<'c>),
@@ -69,6 +73,15 @@ impl Db<'_, '_> {
             Self::Sqlx(db) => call.run(&mut **db).await?,
         })
     }
+}
+
+async fn use_a_second_connection() -> Result<()> {
+    match (SQLX_POOL.get(), DEADPOOL.get()) {
+        (Some(pool), _) => _ = sqlx::raw_sql("SELECT 1").execute(pool).await?,
+        (_, Some(pool)) => pool.get().await?.batch_execute("SELECT 1").await?,
+        _ => return Err("the driver has no pool".into()),
+    }
+    Ok(())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -130,6 +143,7 @@ pub async fn handle(
         "wrapped_postpone" => return Err(wrap(postpone(HOUR))),
         "wrapped_deadlock" => db.execute("SELECT deadlock()").await.map_err(wrap)?,
         "pass_on" => _ = db.put(&format!("other.{name}"), message).await?,
+        "borrow" => use_a_second_connection().await?,
         "stall" => {
             let mut stall = Stall { is_released: false };
             RELEASE.notified().await;

@@ -22,7 +22,7 @@ pub struct Legacy {
 pub fn new(pool: &Pool, name: &str, options: &Options) -> Legacy {
     let consumer = Consumer::new(name).in_schema(&*SCHEMA);
     let mut consumer = consumer
-        .batch_size(options.batch_size)
+        .batch_size(options.batch_size.unwrap_or(1))
         .give_up_after(options.max_attempts);
     for (value, set) in [
         (options.backoff, Consumer::retry_after as fn(_, _) -> _),

@@ -16,7 +16,7 @@ use std::{
 };
 
 use deadpool_postgres::{Manager, Pool};
-use handler::{EFFECT, HOUR, RELEASE};
+use handler::{DEADPOOL, EFFECT, HOUR, RELEASE, SQLX_POOL};
 use sequential_inbox_client::{Error, HandlerError, Inbox, Message, inbox};
 use sqlx::{
     Executor, SqlSafeStr,
@@ -47,7 +47,9 @@ trait Client {
 /// `None` leaves the default.
 struct Options {
     max_attempts: u32,
-    batch_size: usize,
+    batch_size: Option<usize>,
+    is_bulk: bool,
+    is_serializable: bool,
     concurrency: usize,
     backoff: Option<Duration>,
     lease: Option<Duration>,
@@ -70,7 +72,12 @@ impl Options {
             } else {
                 inbox::Retries::default().max_attempts
             },
-            batch_size: env::var("INBOX_BATCH_SIZE").map_or(Ok(1), |it| it.parse())?,
+            batch_size: env::var("INBOX_BATCH_SIZE")
+                .ok()
+                .map(|it| it.parse())
+                .transpose()?,
+            is_bulk: env::var("INBOX_BULK").is_ok(),
+            is_serializable: env::var("INBOX_ISOLATION").is_ok_and(|it| it == "serializable"),
             concurrency: env::var("INBOX_CONCURRENCY").map_or(Ok(1), |it| it.parse())?,
             backoff: is_for_work.then_some(HOUR),
             lease: seconds("INBOX_LEASE")?.or(is_for_work.then_some(Duration::from_secs(5))),
@@ -226,13 +233,13 @@ fn main() -> Result<()> {
     match env::args().nth(1).as_deref() {
         Some("sqlx") => {
             let pool = sqlx_pool().connect_lazy_with(PgConnectOptions::new_without_pgpass());
-            let inbox = Inbox::new(pool).schema(&*SCHEMA);
+            let inbox = Inbox::new(SQLX_POOL.get_or_init(|| pool).clone()).schema(&*SCHEMA);
             serve(&runtime, &config, &|name, options| {
                 pooled::with_sqlx(&inbox, name, options)
             })
         }
         Some("tokio-postgres") => {
-            let inbox = Inbox::new(deadpool).schema(&*SCHEMA);
+            let inbox = Inbox::new(DEADPOOL.get_or_init(|| deadpool).clone()).schema(&*SCHEMA);
             serve(&runtime, &config, &|name, options| {
                 pooled::with_tokio_postgres(&inbox, name, options)
             })

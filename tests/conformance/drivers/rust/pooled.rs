@@ -3,7 +3,7 @@
 use deadpool_postgres::Pool as Deadpool;
 use sequential_inbox_client::{
     Inbox, Message,
-    consumer::{Consumer, Pool},
+    consumer::{Consumer, Isolation, Pool},
 };
 use sqlx::{PgConnection, PgPool};
 use tokio_postgres::Transaction;
@@ -21,7 +21,18 @@ pub fn with_sqlx(inbox: &Inbox<PgPool>, name: &str, options: &Options) -> Pooled
     async fn handler(db: &mut PgConnection, message: &Message<'_>, name: String) -> Result<()> {
         handle(Db::Sqlx(db), message, &name, false).await
     }
-    let consumer = inbox.consumer(name, handler, name.to_owned());
+    async fn bulk(db: &mut PgConnection, list: &[Message<'_>], name: String) -> Result<()> {
+        log(list);
+        for message in list {
+            handle(Db::Sqlx(db), message, &name, false).await?;
+        }
+        Ok(())
+    }
+    let consumer = if options.is_bulk {
+        inbox.bulk_consumer(name, bulk, name.to_owned())
+    } else {
+        inbox.consumer(name, handler, name.to_owned())
+    };
     Pooled(inbox.clone(), configure(consumer, options))
 }
 
@@ -33,15 +44,36 @@ pub fn with_tokio_postgres(
     async fn handler(db: &mut Transaction<'_>, message: &Message<'_>, name: String) -> Result<()> {
         handle(Db::TokioPostgres(db), message, &name, false).await
     }
-    let consumer = inbox.consumer(name, handler, name.to_owned());
+    async fn bulk(db: &mut Transaction<'_>, list: &[Message<'_>], name: String) -> Result<()> {
+        log(list);
+        for message in list {
+            handle(Db::TokioPostgres(db), message, &name, false).await?;
+        }
+        Ok(())
+    }
+    let consumer = if options.is_bulk {
+        inbox.bulk_consumer(name, bulk, name.to_owned())
+    } else {
+        inbox.consumer(name, handler, name.to_owned())
+    };
     Pooled(inbox.clone(), configure(consumer, options))
+}
+
+fn log(list: &[Message<'_>]) {
+    let ids = Vec::from_iter(list.iter().map(|it| &*it.id));
+    eprintln!("list: {}", ids.join(" "));
 }
 
 fn configure<P: Pool>(consumer: Consumer<P>, options: &Options) -> Consumer<P> {
     let mut consumer = consumer
-        .batch_size(options.batch_size)
         .concurrency(options.concurrency)
         .max_attempts(options.max_attempts);
+    if let Some(size) = options.batch_size {
+        consumer = consumer.batch_size(size);
+    }
+    if options.is_serializable {
+        consumer = consumer.isolation(Isolation::Serializable);
+    }
     for (value, set) in [
         (options.backoff, Consumer::backoff as fn(_, _) -> _),
         (options.lease, Consumer::lease),

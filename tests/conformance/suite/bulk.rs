@@ -1,0 +1,213 @@
+//! The cases for bulk handlers. The driver logs each list, so the suite also sees those that are rolled back.
+
+use crate::{
+    batch_comparison,
+    concurrency::{CONCURRENCY, begin_call, expect_outcomes},
+    driver::{Example, Trait},
+    message::{CONSUMERS, Message, line, step},
+    run::Run,
+    server::Edition,
+    work::{self, CONSUMER, HANDLERS, first, store, until, until_waiting},
+};
+
+/// The variable that gives the driver's consumers a bulk handler.
+pub const BULK: (&str, &str) = ("INBOX_BULK", "1");
+
+const PROCESSED: &str = "processed";
+const NOT_TAKEN: &str = "not_taken";
+
+/// Returns messages of several contexts, which take turns. Their ids begin with `name-`.
+fn interleaved(name: &str, contexts: i64, count: i64) -> Vec<Message> {
+    let message = |n| {
+        step(
+            CONSUMER,
+            &format!("{name}-{}", n % contexts),
+            1 + n / contexts,
+        )
+    };
+    (0..count).map(message).collect()
+}
+
+/// Checks the length of each list whose first id begins with `name-`.
+#[track_caller]
+fn expect_lists(run: &Run, name: &str, expected: &[usize]) {
+    let start = format!("list: {name}-");
+    let log = run.driver.process.has_logged(&start, expected.len());
+    let lists = log.lines().filter_map(|it| it.split_once(&start));
+    let lengths = Vec::from_iter(lists.map(|(_, ids)| ids.split(' ').count()));
+    assert_eq!(lengths, expected, "the lengths of the lists");
+    let has_empty_list = log.lines().any(|it| it.trim_end() == "list:");
+    assert!(!has_empty_list, "a list must never be empty");
+}
+
+/// Checks the effects, also for the order between their contexts.
+#[track_caller]
+pub fn expect_in_turn(run: &mut Run, expected: &[Message]) {
+    let ids: Vec<Option<String>> = run.value("SELECT ARRAY(SELECT id FROM effect ORDER BY entry)");
+    assert_eq!(ids, Vec::from_iter(expected.iter().map(|it| it.id.clone())));
+    run.expect_effects(expected);
+}
+
+fn a_list_has_the_taken_messages_in_one_transaction(run: &mut Run) {
+    let messages = interleaved("whole", 2, 6);
+    run.expect_outcome("deliver", &messages[0], PROCESSED);
+    run.expect_effects(&messages[..1]);
+    run.plan(&messages[2], "slow", i32::MAX);
+    let outcomes = run.deliver_batch(&[0, 1, 1, 2, 3].map(|it| messages[it].clone()));
+    assert_eq!(
+        outcomes,
+        [NOT_TAKEN, PROCESSED, NOT_TAKEN, PROCESSED, PROCESSED]
+    );
+    run.demand(
+        "a list must have one transaction, without the timeouts of a batch",
+        "SELECT count(DISTINCT transaction) = 1 AND bool_and(limits = '0 0' AND idle_limit = '0') FROM effect",
+    );
+    assert_eq!(run.deliver_batch(&messages[..4]), [NOT_TAKEN; 4]);
+    assert_eq!(run.deliver_batch(&messages[4..]), [PROCESSED; 2]);
+    expect_lists(run, "whole", &[1, 3, 2]);
+    expect_in_turn(run, &messages[1..]);
+}
+
+fn a_list_has_at_most_500_messages_and_4_mib(run: &mut Run) {
+    let many = interleaved("many", 7, 502);
+    run.deliver_batch(&many);
+    expect_lists(run, "many", &[500, 2]);
+    expect_in_turn(run, &many);
+
+    let mut large = interleaved("large", 1, 4);
+    large
+        .iter_mut()
+        .for_each(|it| it.payload = Some(vec![b'x'; 1_100_000]));
+    run.deliver_batch(&large);
+    expect_lists(run, "large", &[3, 1]);
+    expect_in_turn(run, &large);
+}
+
+/// The tenth of 16 messages is bad, and the fourteenth has the same context.
+fn only_the_bad_message_fails(run: &mut Run, fault: &str, outcome: &str) {
+    let mut messages = interleaved(fault, 4, 16);
+    run.plan(&messages[9], fault, i32::MAX);
+    let mut expected = [PROCESSED; 16];
+    (expected[9], expected[13]) = (outcome, NOT_TAKEN);
+    assert_eq!(run.deliver_batch(&messages), expected, "{fault}");
+    expect_lists(run, fault, &[16, 2, 2, 2, 2, 2, 1, 1, 2, 1, 2]);
+    let attempts: i64 = run.value("SELECT sum(attempts) FROM inbox.inbox_messages");
+    assert_eq!(
+        attempts,
+        i64::from(outcome != "postponed"),
+        "attempts after {fault}"
+    );
+    let blocked = [messages.remove(9), messages.remove(12)];
+    expect_in_turn(run, &messages);
+    run.execute("DELETE FROM fault; SELECT inbox.inbox_retry(id) FROM inbox.inbox_dead_letters");
+    run.expect(CONSUMER, &blocked);
+}
+
+fn an_invalid_message_fails_alone(run: &mut Run) {
+    let mut messages = interleaved("invalid", 3, 3);
+    messages[1].id = Some(String::new());
+    assert_eq!(
+        run.deliver_batch(&messages),
+        [PROCESSED, "dead_letter", PROCESSED]
+    );
+    run.resolve_dead_letter(&messages.remove(1), "id must not be", "inbox_skip");
+    expect_in_turn(run, &messages);
+}
+
+fn an_outage_starts_no_search(run: &mut Run) {
+    let messages = interleaved("brief", 4, 16);
+    run.plan(&messages[9], "disk_full", 1);
+    assert_eq!(run.deliver_batch(&messages), [PROCESSED; 16]);
+    expect_lists(run, "brief", &[16, 1, 15]);
+    expect_in_turn(run, &messages);
+
+    let messages = interleaved("lasting", 4, 4);
+    run.plan(&messages[3], "disk_full", i32::MAX);
+    assert_eq!(
+        run.deliver_batch(&messages),
+        [PROCESSED, PROCESSED, PROCESSED, "postponed"]
+    );
+    expect_lists(run, "lasting", &[4, 1, 3, 1, 1, 1]);
+    run.execute("DELETE FROM fault");
+    run.expect(CONSUMER, &messages);
+}
+
+fn workers_pass_lists(run: &mut Run) {
+    let messages = interleaved("stored", 1, 16);
+    run.plan(&messages[5], "raise", i32::MAX);
+    store(run, &messages, 0);
+    work::start(run, "work");
+    until(run, "SELECT sum(attempts) = 1 FROM inbox.inbox_messages");
+    let ids = Vec::from_iter(messages.iter().filter_map(|it| it.id.as_deref()));
+    run.driver
+        .process
+        .has_logged(&format!("list: {}", ids.join(" ")), 1);
+    expect_in_turn(run, &messages[..5]);
+    run.execute("DELETE FROM fault");
+    work::expect(run, &messages[5..]);
+}
+
+pub fn a_failed_list_is_split_in_order(example: Example, edition: Edition) {
+    let run = &mut Run::with(edition.database(), example, BULK);
+    a_list_has_the_taken_messages_in_one_transaction(run);
+    a_list_has_at_most_500_messages_and_4_mib(run);
+    for fault in ["raise", "swallow", "deferred", "disconnect"] {
+        only_the_bad_message_fails(run, fault, "retry");
+    }
+    only_the_bad_message_fails(run, "permanent", "dead_letter");
+    only_the_bad_message_fails(run, "postpone", "postponed");
+    if !example.has(Trait::RawConnection) {
+        only_the_bad_message_fails(run, "rollback", "retry");
+    }
+    an_invalid_message_fails_alone(run);
+    an_outage_starts_no_search(run);
+    workers_pass_lists(run);
+    run.expect_nothing_left();
+}
+
+/// The call of the whole list is still running when its parts start, unless the client can end it.
+pub fn the_neighbours_of_a_hung_message_run(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, ("INBOX_TIMEOUT", "3")]);
+    let messages = ["before", "hung", "after"].map(first);
+    run.plan(&messages[1], "stall", i32::MAX);
+    assert_eq!(
+        run.deliver_batch(&messages),
+        [PROCESSED, "retry", PROCESSED]
+    );
+    run.execute("DELETE FROM fault");
+    run.insist("release", &messages[1]);
+    run.driver.process.has_logged("the handler has ended", 2);
+    run.expect(CONSUMER, &messages);
+}
+
+/// 150 messages are too few for two tasks. Then two lists each take one lock, wait for the suite, and want the other.
+pub fn lists_run_at_once_and_survive_a_deadlock(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, (CONCURRENCY, "4")]);
+    let few = interleaved("few", 10, 150);
+    run.deliver_batch(&few);
+    expect_lists(run, "few", &[150]);
+    expect_in_turn(run, &few);
+
+    let [a, b] = ["a", "b"].map(|it| line(CONSUMER, it, 100));
+    for (message, fault) in [
+        (&a[0], "lock_a"),
+        (&a[2], "lock_b"),
+        (&b[0], "lock_b"),
+        (&b[2], "lock_a"),
+    ] {
+        run.plan_always(message, fault);
+    }
+    let messages = [&a[..], &b].concat();
+    begin_call(run, &messages, &[&a[1], &b[1]]);
+    until_waiting(run, HANDLERS, 2);
+    expect_outcomes(run, &[PROCESSED; 200]);
+    assert!(run.calls() > 6, "the lists have not deadlocked");
+    run.expect_effects(&messages);
+}
+
+pub fn lists_leave_what_single_messages_leave(example: Example, edition: Edition) {
+    let run = &mut Run::with(edition.database(), example, BULK);
+    for ordering in CONSUMERS {
+        batch_comparison::compare_lists(run, ordering);
+    }
+}
