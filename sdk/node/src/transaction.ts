@@ -149,10 +149,9 @@ export class Transaction {
       const results = await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
       return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
     } catch (error) {
-      const sqlstate = sqlstateOf(error) ?? "";
-      // The database is read-only, or short of resources. In a handler's code, the message may have used them up.
+      // The database is read-only, or short of resources. In a handler's code, the message may be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
-      if (sqlstate === "25006" || (sqlstate.startsWith("53") && !runsHandlersCode)) outages.add(Object(error));
+      if (!runsHandlersCode && /^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
       throw silence ?? error;
     } finally {
       clearTimeout(timer);

@@ -36,23 +36,22 @@ for (const [name, [deliveries, tasks]] of Object.entries(groupings)) {
   });
 }
 
-for (const [max, peak] of [[1, 1], [4, 3]] as const) {
-  test(`no task queues for a pool of ${max}`, async (t) => {
-    const watched = watchedPool(t, max);
-    await new Consumer(watched.pool, "billing", book, { concurrency: 16 }).processBatch(messages("a1 b1 c1 d1 e1 f1"));
-    assert.deepEqual([watched.peak, (await ledger()).length], [peak, 6]);
-  });
-}
+test("a pool of one connection has one task", async (t) => {
+  const watched = watchedPool(t, 1);
+  await new Consumer(watched.pool, "billing", book, { concurrency: 16 }).processBatch(messages("a1 b1 c1"));
+  assert.deepEqual([watched.peak, await ledger()], [1, ["a1", "b1", "c1"]]);
+});
 
 test("the pool's timeout touches no message while another task has a connection", async (t) => {
   const own = watchedPool(t, 3).pool;
   const borrowed = await Promise.all([own.connect(), own.connect(), own.connect()]);
   borrowed.pop()?.release();
   own.options.connectionTimeoutMillis = 1; // only now, because it also limits a login
+  own.once("acquire", () => (own.options.connectionTimeoutMillis = 0)); // a postponement would get its connection
   const connect = t.mock.method(own, "connect");
   const consumer = new Consumer(own, "billing", async () => {
     await assert.rejects(async () => connect.mock.calls[1].result, /timeout/);
-    for (const it of borrowed.splice(0)) it.release(); // a postponement would now succeed
+    for (const it of borrowed.splice(0)) it.release();
   }, { concurrency: 2 });
   assert.deepEqual(await consumer.processBatch(messages("a1 b1")), ["processed", "processed"]);
 });

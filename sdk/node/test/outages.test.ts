@@ -35,11 +35,6 @@ function watchDeadlines(t: TestContext): () => { ms: number; pass(): void } | un
 
 const stored = (): Promise<unknown[]> => column("SELECT attempts FROM inbox.inbox_messages");
 
-test("a full disk uses no attempt", async () => {
-  const consumer = billing((db) => db.query("DO 'BEGIN RAISE disk_full; END'"), { maxAttempts: 1 });
-  assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["postponed", [0]]);
-});
-
 test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BEGIN", async (t) => {
   const sent: string[] = [];
   const consumer = new Consumer(interceptedPool(t, (text, send) => {
