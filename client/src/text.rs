@@ -8,11 +8,16 @@ use serde_json::Value as Json;
 /// replacing that character would make different messages one.
 pub(crate) fn identifier(text: &str) -> Cow<'_, str> {
     if text.contains('\0') {
-        let hex: String = text.bytes().map(|it| format!("{it:02x}")).collect();
-        format!(r"\x{hex}").into()
+        hexadecimal(text.as_bytes()).into()
     } else {
         text.into()
     }
+}
+
+/// Returns the spelling that all clients give to bytes that PostgreSQL refuses as text.
+pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
+    let digits: String = bytes.iter().map(|it| format!("{it:02x}")).collect();
+    format!(r"\x{digits}")
 }
 
 /// Returns an error's text as the inbox stores it.

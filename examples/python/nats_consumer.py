@@ -24,7 +24,11 @@ log = logging.getLogger(__name__)
 
 def to_message(delivery: Msg) -> Message:
     """Never raises: the inbox keeps a message without a usable id or position as a dead letter."""
-    header = (delivery.headers or {}).get
+    headers = delivery.headers or {}
+    header = headers.get
+    # nats-py replaces bytes that are not UTF-8, so different ids would pass for duplicates.
+    if "\N{REPLACEMENT CHARACTER}" in header("Event-Id", "") + header("Event-Key", ""):
+        return Message(None, None, delivery.data, headers=headers | {"nats_sequence": str(delivery.metadata.sequence.stream)})
     digits = header("Event-Position", "")
     position = int(digits) if re.fullmatch("[0-9]{1,18}", digits) else None
     key, kind = header("Event-Key"), header("Event-Type")

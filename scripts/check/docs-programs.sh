@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Follows the README: its install command as a role without superuser rights, its SQL, and its Rust program, with a handler
-# that fails once. Then checks the dependencies of docs/rust.md, and runs its test. The scripts in scripts/sdk do that for
+# that fails once. Then checks the dependencies of docs/rust.md, and runs its tests. The scripts in scripts/sdk do that for
 # the other guides, and examples/kafka/tests runs the services of all four.
 
 . "$(dirname "$0")/../lib/common.sh"
@@ -51,6 +51,6 @@ cargo update --quiet --workspace --manifest-path="$folder/project/Cargo.toml"
 others=$(grep '^checksum' "$folder/project/Cargo.lock" | grep -vxFf Cargo.lock || true)
 [ -z "$others" ] || fail "docs/rust.md needs a crate that is not in Cargo.lock: $others"
 
-# The page's test, and those of the service that it links to. sqlx makes a database for each.
+# The page's tests, and those of the service that it links to. sqlx makes a database for each.
 export DATABASE_URL="postgres:///postgres?host=$PGHOST&port=$PGPORT&user=$PGUSER"
 cargo test --quiet "${other_crates[@]}" --test handler --bin axum-service

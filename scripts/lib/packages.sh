@@ -49,8 +49,8 @@ need() {
 need_newer_node() {
     ! works newer-node || return 0
     have micromamba ||
-        fail "this needs Node.js 20.19.4, or 22.12 or later: install it, or micromamba, with which make gets it from conda-forge"
-    conda_install "$target/tools/node" nodejs=20
+        fail "this needs Node.js 22.22 or later: install it, or micromamba, with which make gets it from conda-forge"
+    conda_install "$target/tools/node" 'nodejs>=22.22,<23'
     mkdir -p "$target/tools/bin"
     ln --symbolic --force --target-directory="$target/tools/bin" ../node/bin/{node,npm,npx}
     hash -r

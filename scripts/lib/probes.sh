@@ -30,8 +30,7 @@ works() {
         versions=$(mvn --batch-mode --version) && grep -o 'Apache Maven.*' <<<"$versions" | is_at_least 3.6.3 &&
             grep '^Java version' <<<"$versions" | is_at_least 17
         ;;
-    # The ORMs and the linter load ES modules with require(), which Node 21 to 22.11 cannot do.
-    newer-node) node --version | is_at_least 20.19.4 && [ "$(node --print process.features.require_module)" = true ] ;;
+    newer-node) node --version | is_at_least 22.22 ;;
     nginx) nginx -v ;;
     npm) node --version | is_at_least 18 && npm --version ;;
     openssl) openssl version ;;

@@ -29,12 +29,10 @@ use tokio_util::sync::CancellationToken;
 
 /// A shutdown waits for the deliveries of one poll.
 const POLL_SIZE: u16 = 500;
-/// How many orders of a poll are handled at once.
+/// How many orders of a poll are handled at once. Fewer workers might not catch up after failures.
 const CONCURRENCY: usize = 16;
-/// They process retries, and the messages that have waited for their predecessors.
-const WORKERS: usize = 4;
-/// One more connection polls for the workers.
-const POOL_SIZE: usize = CONCURRENCY + WORKERS + 1;
+/// The loop and the workers share these connections.
+const POOL_SIZE: usize = 21;
 
 /// Declares the queue, and one for the messages that it cannot deliver.
 pub async fn declare(channel: &Channel) -> lapin::Result<()> {
@@ -70,7 +68,7 @@ pub async fn consume(
         .concurrency(CONCURRENCY)
         .batch_size(50)
         .timeout(Duration::from_secs(20));
-    let workers = async { Ok(orders.work(WORKERS, stop.cancelled()).await?) };
+    let workers = async { Ok(orders.work(CONCURRENCY, stop.cancelled()).await?) };
     tokio::try_join!(workers, receive(&channel, &orders, stop))?;
     Ok(())
 }
@@ -127,22 +125,20 @@ fn read(delivery: &Delivery) -> Message<'_> {
     };
     // AMQP properties must be UTF-8, so a binary key needs a header.
     let headers = properties.headers().as_ref();
-    message.context = match headers.and_then(|it| it.inner().get("key")) {
-        _ if !order.is_empty() => Some(order.into()),
-        Some(AMQPValue::ByteArray(key)) => Some(text(key.as_slice()).into()),
-        _ => None,
+    let key = match headers.and_then(|it| it.inner().get("key")) {
+        _ if !order.is_empty() => order.as_bytes(),
+        Some(AMQPValue::ByteArray(key)) => key.as_slice(),
+        _ => &[],
     };
+    message.context = (!key.is_empty()).then(|| Message::text_of(key));
+    // With the header `traceparent`, a retry continues the producer's trace.
+    let all = headers.into_iter().flat_map(FieldTable::inner);
+    let texts = all.filter_map(|(name, value)| {
+        let bytes = value.as_long_string()?.as_bytes();
+        Some((name.as_str(), Message::text_of(bytes)))
+    });
+    message.headers = texts.collect();
     message
-}
-
-/// Returns text as it is, and other bytes in hexadecimal. A lossy conversion would merge different keys.
-fn text(bytes: &[u8]) -> String {
-    match str::from_utf8(bytes) {
-        Ok(text) => text.to_owned(),
-        Err(_) => bytes
-            .iter()
-            .fold(r"\x".to_owned(), |hex, it| hex + &format!("{it:02x}")),
-    }
 }
 
 /// Your business logic. No retry can cure a malformed payload, so it becomes a dead letter at once.

@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 #[path = "../src/main.rs"]
 mod example;
 
+const TRACEPARENT: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+
 /// The connection closes when it is dropped.
 async fn connect(broker: &Broker) -> (Connection, Channel) {
     let (address, properties) = (broker.amqp_url(), ConnectionProperties::default());
@@ -36,12 +38,16 @@ async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &s
     let properties = BasicProperties::default()
         .with_type(event.into())
         .with_message_id(id.into());
+    let mut headers = FieldTable::default();
+    headers.insert(
+        "traceparent".into(),
+        AMQPValue::LongString(TRACEPARENT.into()),
+    );
     let properties = if let Ok(order) = str::from_utf8(order.as_ref()) {
         properties.with_correlation_id(order.into())
     } else {
-        let mut headers = FieldTable::default();
         headers.insert("key".into(), AMQPValue::ByteArray(order.as_ref().into()));
-        properties.with_headers(headers)
+        properties
     };
     let options = BasicPublishOptions::default();
     let sent = channel.basic_publish(
@@ -49,7 +55,7 @@ async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &s
         "orders".into(),
         options,
         amount.as_bytes(),
-        properties,
+        properties.with_headers(headers),
     );
     sent.await.unwrap().await.unwrap();
 }
@@ -138,6 +144,12 @@ async fn each_delivery_is_booked_once_and_after_its_order() {
         "SELECT ARRAY(SELECT split_part(idempotence_id, ':', 1) FROM sequenced_message ORDER BY 1)";
     let stored: Vec<String> = block_in_place(|| database.value(stored));
     assert_eq!(stored, ["invalid", "poison", "undeclared"]);
+    let trace =
+        "SELECT headers ->> 'traceparent' FROM sequenced_message WHERE idempotence_id = 'poison'";
+    assert_eq!(
+        block_in_place(|| database.value::<String>(trace)),
+        TRACEPARENT
+    );
     assert_eq!(waiting(&channel, "orders").await, 0);
     assert_eq!(waiting(&channel, "orders.dead").await, 0);
     block_in_place(|| drop(database));

@@ -51,14 +51,14 @@ impl Nats {
         let config = format!(r#"{{"name": "{name}"}}"#);
         let answer = self.request(
             &format!("$JS.API.STREAM.CREATE.{name}"),
-            "",
+            b"",
             config.as_bytes(),
         );
         assert!(answer.contains("\"created\""), "{answer}");
     }
 
     pub fn has_stream(&self, name: &str) -> bool {
-        self.request(&format!("$JS.API.STREAM.INFO.{name}"), "", b"")
+        self.request(&format!("$JS.API.STREAM.INFO.{name}"), b"", b"")
             .contains("\"created\"")
     }
 
@@ -74,22 +74,27 @@ impl Nats {
             .iter()
             .filter_map(|(name, value)| Some(format!("Event-{name}: {}\r\n", value.as_ref()?)))
             .collect();
-        let answer = self.request(subject, &headers, message.payload.as_deref().unwrap());
+        let payload = message.payload.as_deref().unwrap();
+        self.publish_bytes(subject, headers.as_bytes(), payload);
+    }
+
+    pub fn publish_bytes(&self, subject: &str, headers: &[u8], payload: &[u8]) {
+        let answer = self.request(subject, headers, payload);
         assert!(!answer.contains("\"error\""), "{answer}");
     }
 
     /// Returns the answer, which is one line of JSON.
-    fn request(&self, subject: &str, headers: &str, body: &[u8]) -> String {
+    fn request(&self, subject: &str, headers: &[u8], body: &[u8]) -> String {
         let mut socket = TcpStream::connect(&self.address).unwrap();
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        let headers = format!("NATS/1.0\r\n{headers}\r\n");
+        let headers = [b"NATS/1.0\r\n", headers, b"\r\n"].concat();
         let head = format!(
-            "CONNECT {{\"headers\": true}}\r\nSUB answer 1\r\nHPUB {subject} answer {} {}\r\n{headers}",
+            "CONNECT {{\"headers\": true}}\r\nSUB answer 1\r\nHPUB {subject} answer {} {}\r\n",
             headers.len(),
             headers.len() + body.len(),
         );
         socket
-            .write_all(&[head.as_bytes(), body, b"\r\n"].concat())
+            .write_all(&[head.as_bytes(), &headers, body, b"\r\n"].concat())
             .unwrap();
         let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
         lines.find(|line| line.starts_with('{')).expect("an answer")

@@ -1,7 +1,13 @@
 //! Copies the programs out of the manual, and out of the crate's documentation. The
 //! Kafka example and the benchmark have this build script too, because they run the services of the guides.
 
-use std::{env, error::Error, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    env,
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The Rust blocks of each page become one file.
 const PROGRAMS: [(&str, &str); 2] = [
@@ -19,13 +25,16 @@ const SOURCES: [(&str, &str); 3] = [
     ),
 ];
 
-/// The files of each page go into one folder.
+/// The files of each page go into one folder, and with the page's diff into another, such as `rust-bulk`.
 const GUIDES: [(&str, &str); 4] = [
     ("rust", include_str!("../../../docs/rust.md")),
     ("python", include_str!("../../../docs/python.md")),
     ("node", include_str!("../../../docs/node.md")),
     ("spring", include_str!("../../../docs/spring.md")),
 ];
+
+/// The code of each file, by its path.
+type Files<'a> = BTreeMap<&'a str, String>;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -44,22 +53,50 @@ fn main() -> Result<(), Box<dyn Error>> {
         )?;
     }
     for (folder, page) in GUIDES {
-        let folder = out.join(folder);
-        if folder.exists() {
-            fs::remove_dir_all(&folder)?;
+        let mut files = Files::new();
+        for (file, code) in named_blocks(page) {
+            files.entry(file).or_default().push_str(code);
         }
-        for (file, code) in files(page) {
-            let path = folder.join(file);
-            fs::create_dir_all(path.parent().ok_or(file)?)?;
-            fs::write(&path, fs::read_to_string(&path).unwrap_or_default() + code)?;
+        save(&files, &out.join(folder))?;
+        if let Some(diff) = page.split("```").find_map(|it| it.strip_prefix("diff\n")) {
+            apply(diff, &mut files)?;
+            save(&files, &out.join(format!("{folder}-bulk")))?;
         }
+    }
+    Ok(())
+}
+
+fn save(files: &Files<'_>, folder: &Path) -> Result<(), Box<dyn Error>> {
+    if folder.exists() {
+        fs::remove_dir_all(folder)?;
+    }
+    for (file, code) in files {
+        let path = folder.join(file);
+        fs::create_dir_all(path.parent().ok_or(*file)?)?;
+        // `include!` refuses a crate's doc comment.
+        fs::write(path, code.replace("//!", "//"))?;
+    }
+    Ok(())
+}
+
+/// The diff's first line names the file. Each line with `+` replaces the one with `-` before it.
+fn apply(diff: &str, files: &mut Files<'_>) -> Result<(), Box<dyn Error>> {
+    let mut changes = diff.trim_end().split("\n-");
+    let file = changes.next().and_then(|it| it.strip_prefix("--- "));
+    let code = file.and_then(|it| files.get_mut(it)).ok_or(diff)?;
+    for change in changes {
+        let (old, new) = change.split_once("\n+").ok_or(change)?;
+        if code.matches(old).count() != 1 {
+            return Err(format!("a guide's service must have this line once: {old}").into());
+        }
+        *code = code.replace(old, new);
     }
     Ok(())
 }
 
 /// Returns the blocks that follow a file's name, as in "Save this as `handler.py`:". A second block
 /// continues its file. `scripts/lib/docs.sh` follows the same rule.
-fn files(page: &str) -> impl Iterator<Item = (&str, &str)> {
+fn named_blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
     let (texts, blocks) = (page.split("```"), page.split("```").skip(1));
     texts.zip(blocks).step_by(2).filter_map(|(text, block)| {
         let (sentence, file) = text.trim_end().strip_suffix("`:")?.rsplit_once('`')?;

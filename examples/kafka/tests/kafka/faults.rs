@@ -54,10 +54,7 @@ fn end_sessions(world: &mut World) {
 
 pub fn read_only(world: &mut World) {
     match world.example {
-        Example::Rust | Example::Python | Example::Node => {
-            read_only_until(world, "the batch will be repeated", 3);
-        }
-        Example::Guide(_) => read_only_until(world, "will be repeated", 2),
+        Example::Guide(_) | Example::Bulk(_) => read_only_until(world, "will be repeated", 3),
         Example::SPRING_BATCHES => read_only_until(world, "will be repeated from offset", 70),
         // Spring's default error handler gives up after the tenth attempt.
         Example::Spring | Example::Mixed(..) => {

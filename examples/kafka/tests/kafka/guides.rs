@@ -23,6 +23,54 @@ fn all_guides_have_the_migration_of_these_tests() {
     }
 }
 
+#[test]
+fn the_guides_print_the_examples() {
+    for (page, folder, files) in [
+        ("rust", ".", ["src/handler.rs", "src/main.rs"]),
+        ("python", "../python/kafka", ["handler.py", "service.py"]),
+        (
+            "node",
+            "../typescript/kafka",
+            ["handler.mjs", "service.mjs"],
+        ),
+    ] {
+        let text = fs::read_to_string(format!("../../docs/{page}.md")).expect(page);
+        for file in files {
+            let (_, rest) = text
+                .split_once(&format!("Save this as `{file}`:\n\n```"))
+                .expect(file);
+            let shown = rest
+                .split_once('\n')
+                .and_then(|(_, it)| it.split("```").next());
+            let example = fs::read_to_string(format!("{folder}/{file}")).expect(file);
+            assert_eq!(shown, Some(&*example));
+        }
+    }
+}
+
+/// Codecs, TLS and aborted transactions depend on these features and versions.
+#[test]
+fn the_guides_install_the_libraries_of_the_examples() {
+    for library in ["rdkafka = ", "sqlx = "] {
+        let line = |text: &'static str| {
+            text.lines()
+                .find(|it| it.starts_with(library))
+                .expect(library)
+        };
+        assert_eq!(
+            line(include_str!("../../../../docs/rust.md")),
+            line(include_str!("../../Cargo.toml"))
+        );
+    }
+    let package: serde_json::Value = include_str!("../../../typescript/package.json")
+        .parse()
+        .unwrap();
+    let version = package["dependencies"]["@platformatic/kafka"].as_str();
+    let (major, _) = version.unwrap().split_once('.').unwrap();
+    let page = include_str!("../../../../docs/node.md");
+    assert!(page.contains(&format!(" @platformatic/kafka@{major} ")));
+}
+
 /// The tests run the example. `scripts/sdk/spring.sh` builds the page with its own pom, and runs its test.
 #[test]
 fn the_spring_guide_shows_the_example() {
@@ -79,13 +127,23 @@ fn follow(language: Language) {
     let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);
     world.orders = 100; // each partition gets several
     world.start_instance();
+    idles_on_few_connections(world);
     retries_in_order(world);
     leaves_records_to_its_successor(world, Signal::SIGINT);
     catches_up_concurrently(world);
-    faults::read_only(world);
-    world.verify();
     dead_letters_bad_records(world);
+    has_a_worker_for_each_context(world);
     stops_gracefully(world);
+}
+
+fn idles_on_few_connections(world: &mut World) {
+    world.wait_for_group();
+    world.topic.send(None, Some("tombstone"), None);
+    world.settle();
+    let connections: i64 = world.value(
+        "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name ~ '^instance'",
+    );
+    assert!(connections <= 5, "{connections} connections");
 }
 
 /// `send` includes duplicates, and its first message needs the product 1.
@@ -133,6 +191,25 @@ fn dead_letters_bad_records(world: &mut World) {
     let at_once =
         "SELECT count(*) FROM inbox.inbox_messages WHERE status = 'dead' AND attempts = 1";
     assert_eq!(world.value::<i64>(at_once), 3);
+}
+
+/// After failures, new messages wait behind stored ones. Fewer workers than the loop's 16 contexts might never catch up.
+fn has_a_worker_for_each_context(world: &mut World) {
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
+    world.execute(
+        r#"SELECT inbox.inbox_put('orders', 'stored-' || n, 'context-' || n, payload_text => format('{"sku": %s}', n))
+           FROM generate_series(1, 16) AS n"#,
+    );
+    let all = format!(
+        "SELECT count(*) >= 16 FROM pg_stat_activity WHERE {} = ANY (pg_blocking_pids(pid))",
+        holder.pid()
+    );
+    world.wait("16 workers at once", |it| {
+        it.value::<bool>(&all).then_some(())
+    });
+    drop(holder);
+    world.settle();
 }
 
 /// The signal comes while a worker's handler waits for a lock, with further messages behind it.

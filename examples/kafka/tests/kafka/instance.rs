@@ -1,6 +1,7 @@
 //! A running copy of an example.
 
 use std::{
+    env,
     fs::{self, File},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus},
@@ -13,17 +14,17 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use throwaway_broker::kafka::{Boot, SMALL_JVM};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Example {
-    Rust,
-    Python,
-    Node,
-    Spring,
-    /// The service of a page in `docs`. That of Spring is the example.
+    /// The service that the language's page in `docs` prints.
     Guide(Language),
+    /// That service with the page's bulk handler.
+    Bulk(Language),
+    Spring,
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
 }
@@ -38,15 +39,16 @@ pub enum Language {
 /// The build script has saved the files of each page in a folder of this one.
 pub const GUIDES: &str = env!("OUT_DIR");
 
-/// Where an instance connects. The topic and the group are named after the database.
-pub struct Addresses {
+/// How an instance connects. The topic and the group are named after the database.
+pub struct Settings {
     pub brokers: String,
-    pub port: u16,
+    pub url: String,
     pub database: String,
+    /// The group notices a dead member after this time.
+    pub session_timeout_ms: u32,
 }
 
-/// The group notices a dead member after the shortest time that a broker allows.
-const HASTY: [&str; 2] = ["session.timeout.ms=6000", "heartbeat.interval.ms=300"];
+const HEARTBEAT_MS: u32 = 300;
 
 const CONCURRENCY: &str = "spring.kafka.listener.concurrency=";
 
@@ -63,33 +65,73 @@ fn listener_threads() -> usize {
 static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     let mut script = Command::new("../../scripts/sdk/python.sh");
     assert!(script.arg("build").status().unwrap().success());
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/python/bin/python")
+    in_target("examples/python/bin/python")
 });
 
-/// The Node example, compiled.
-static NODE_EXAMPLE: LazyLock<PathBuf> = LazyLock::new(|| {
+/// A folder with the services of `docs/node.md`, in which Node finds the libraries of the examples.
+static NODE_SERVICES: LazyLock<PathBuf> = LazyLock::new(|| {
     let mut script = Command::new("../../scripts/sdk/node.sh");
     assert!(script.arg("build").status().unwrap().success());
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("examples/typescript/kafka.js")
+    let folder = in_target("examples/typescript/kafka-tests");
+    fs::create_dir_all(&folder).unwrap();
+    let mut copy = Command::new("cp");
+    copy.current_dir(GUIDES).args(["-r", "node", "node-bulk"]);
+    assert!(copy.arg(&folder).status().unwrap().success());
+    folder
 });
 
-/// The service of `docs/node.md`, copied to where Node finds the libraries of the example.
-static NODE_GUIDE: LazyLock<PathBuf> = LazyLock::new(|| {
-    let folder = NODE_EXAMPLE.with_file_name("guide");
-    fs::create_dir_all(&folder).unwrap();
-    for file in ["handler.mjs", "service.mjs"] {
-        fs::copy(format!("{GUIDES}/node/{file}"), folder.join(file)).unwrap();
+fn in_target(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(path)
+}
+
+impl Language {
+    fn command(self, is_bulk: bool) -> Command {
+        let variant = if is_bulk { "-bulk" } else { "" };
+        // The scripts put a newer Node there, if the system's is too old.
+        let tools = in_target("tools/bin");
+        let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]).env("PATH", path);
+        match self {
+            Self::Rust if is_bulk => command.arg(env!("CARGO_BIN_EXE_bulk-service-of-the-guide")),
+            Self::Rust => command.arg(env!("CARGO_BIN_EXE_kafka-consumer")),
+            Self::Python => command
+                .arg(&*PYTHON)
+                .arg(format!("{GUIDES}/python{variant}/service.py")),
+            Self::Node => command
+                .arg("node")
+                .arg(NODE_SERVICES.join(format!("node{variant}/service.mjs"))),
+        };
+        command
     }
-    folder.join("service.mjs")
-});
+
+    fn kafka_options(self, name: &str, session_timeout_ms: u32) -> Value {
+        match self {
+            Self::Rust | Self::Python => json!({
+                "client.id": name,
+                "session.timeout.ms": session_timeout_ms.to_string(),
+                "heartbeat.interval.ms": HEARTBEAT_MS.to_string(),
+                "auto.commit.interval.ms": "200",
+            }),
+            Self::Node => json!({
+                "clientId": name,
+                "sessionTimeout": session_timeout_ms,
+                "heartbeatInterval": HEARTBEAT_MS,
+            }),
+        }
+    }
+}
 
 impl Example {
+    pub const RUST: Self = Self::Guide(Language::Rust);
+    pub const PYTHON: Self = Self::Guide(Language::Python);
+    pub const NODE: Self = Self::Guide(Language::Node);
     pub const SPRING_BATCHES: Self = Self::Mixed(Boot::Four, &["--batches=true"]);
 
     /// Returns how many members an instance adds to the group.
     pub fn members(self) -> usize {
         match self {
-            Self::Rust | Self::Python | Self::Node | Self::Guide(_) => 1,
+            Self::Guide(_) | Self::Bulk(_) => 1,
             Self::Spring | Self::Mixed(..) => listener_threads(),
         }
     }
@@ -109,51 +151,20 @@ impl Example {
         command
     }
 
-    fn command(self, name: &str, addresses: &Addresses) -> Command {
-        let Addresses {
+    fn command(self, name: &str, settings: &Settings) -> Command {
+        let Settings {
             brokers,
-            port,
+            url,
             database,
-        } = addresses;
-        let url = format!("postgresql://127.0.0.1:{port}/{database}?user=postgres");
+            session_timeout_ms,
+        } = settings;
         let mut command;
         match self {
-            Self::Rust | Self::Python => {
-                command = Command::new("setpriv");
-                command.args(["--pdeathsig", "KILL"]);
-                if self == Self::Python {
-                    command.arg(&*PYTHON).arg("../python/kafka_consumer.py");
-                } else {
-                    command.arg(env!("CARGO_BIN_EXE_kafka-consumer"));
-                }
+            Self::Guide(language) | Self::Bulk(language) => {
+                let options = language.kafka_options(name, *session_timeout_ms);
+                command = language.command(matches!(self, Self::Bulk(_)));
                 command
-                    .args([format!("group.id={database}"), format!("client.id={name}")])
-                    .args(HASTY)
-                    .arg("auto.commit.interval.ms=200")
-                    .env("DATABASE", format!("{url}&application_name={name}"))
-                    .env("BROKERS", brokers);
-            }
-            Self::Node => {
-                command = Command::new("setpriv");
-                command
-                    .args(["--pdeathsig", "KILL", "node"])
-                    .arg(&*NODE_EXAMPLE)
-                    .args([format!("groupId={database}"), format!("clientId={name}")])
-                    .args(["sessionTimeout=6000", "heartbeatInterval=300"])
-                    .env("DATABASE", format!("{url}&application_name={name}"))
-                    .env("BROKERS", brokers);
-            }
-            Self::Guide(language) => {
-                command = Command::new("setpriv");
-                command.args(["--pdeathsig", "KILL"]);
-                match language {
-                    Language::Rust => command.arg(env!("CARGO_BIN_EXE_service-of-the-guide")),
-                    Language::Python => command
-                        .arg(&*PYTHON)
-                        .arg(format!("{GUIDES}/python/service.py")),
-                    Language::Node => command.arg("node").arg(&*NODE_GUIDE),
-                };
-                command
+                    .env("KAFKA_OPTIONS", options.to_string())
                     .env("DATABASE_URL", format!("{url}&application_name={name}"))
                     .env("BROKERS", brokers)
                     .env("GROUP", database);
@@ -169,7 +180,8 @@ impl Example {
                     .arg(format!("--spring.kafka.bootstrap-servers={brokers}"))
                     .arg(format!("--spring.kafka.consumer.group-id={database}"))
                     .arg(format!("--spring.kafka.consumer.client-id={name}"))
-                    .args(HASTY.map(|it| format!("--spring.kafka.consumer.properties.{it}")))
+                    .arg(format!("--spring.kafka.consumer.properties.session.timeout.ms={session_timeout_ms}"))
+                    .arg(format!("--spring.kafka.consumer.properties.heartbeat.interval.ms={HEARTBEAT_MS}"))
                     .arg("--logging.level.root=warn");
             }
         }
@@ -186,10 +198,10 @@ pub struct Instance {
 }
 
 impl Instance {
-    pub fn start(example: Example, name: String, addresses: &Addresses) -> Self {
+    pub fn start(example: Example, name: String, settings: &Settings) -> Self {
         let log = NamedTempFile::new().unwrap();
         let output = || log.as_file().try_clone().unwrap();
-        let mut command = example.command(&name, addresses);
+        let mut command = example.command(&name, settings);
         let process = command.stdout(output()).stderr(output()).spawn().unwrap();
         Self { name, process, log }
     }

@@ -3,8 +3,10 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
+mod bulk;
 mod faults;
 mod guides;
+mod inputs;
 mod instance;
 mod mix;
 mod report;
@@ -16,8 +18,10 @@ use std::sync::{LazyLock, PoisonError, RwLock, RwLockReadGuard};
 use inbox_test_support::inbox::Session;
 use instance::Example;
 use throwaway_cluster::Cluster;
-use topic::BROKER;
+use topic::{BROKER, TRACEPARENT};
 use world::World;
+
+const ITEM: Option<&str> = Some(r#"{"sku": 1}"#);
 
 static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
     let builder = Cluster::builder().fsync(false);
@@ -34,7 +38,7 @@ fn share_servers() -> RwLockReadGuard<'static, ()> {
 #[test]
 fn rust_survives_faults() {
     let _servers = share_servers();
-    let mut world = World::start(&CLUSTER, Example::Rust, 2);
+    let mut world = World::start(&CLUSTER, Example::RUST, 2);
     faults::all(&mut world);
     assert!(world.instances[0].stop().success());
 }
@@ -62,11 +66,10 @@ fn a_spring_batch_listener_survives_faults() {
 #[test]
 fn python_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
-    let mut world = World::start(&CLUSTER, Example::Python, 2);
+    let mut world = World::start(&CLUSTER, Example::PYTHON, 2);
     faults::all(&mut world);
     world.execute("DROP FUNCTION sometimes_fail CASCADE");
     all_codecs(&mut world);
-    expect_batches(&mut world);
     odd_records(&mut world);
     assert!(world.instances[0].stop().success());
 }
@@ -74,12 +77,10 @@ fn python_survives_faults_and_keeps_every_record() {
 #[test]
 fn node_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
-    let mut world = World::with(&CLUSTER, Some(world::INBOX_SQL), Example::Node, 2);
+    let mut world = World::with(&CLUSTER, Some(world::INBOX_SQL), Example::NODE, 2);
     faults::all(&mut world);
     world.execute("DROP FUNCTION sometimes_fail CASCADE");
-    // Node has zstd only since 22.15.
-    send_with_codecs(&mut world, &["gzip", "snappy", "lz4", "none"]);
-    expect_batches(&mut world);
+    all_codecs(&mut world);
     odd_records(&mut world);
     assert!(world.instances[0].stop().success());
 }
@@ -87,9 +88,8 @@ fn node_survives_faults_and_keeps_every_record() {
 #[test]
 fn rust_reads_all_codecs_and_keeps_every_record() {
     let _servers = share_servers();
-    let mut world = World::start(&CLUSTER, Example::Rust, 1);
+    let mut world = World::start(&CLUSTER, Example::RUST, 1);
     all_codecs(&mut world);
-    expect_batches(&mut world);
     odd_records(&mut world);
     inbox_test_support::wait_for("the dead letter in the log", || {
         let log = world.instances[0].log();
@@ -98,11 +98,7 @@ fn rust_reads_all_codecs_and_keeps_every_record() {
 }
 
 fn all_codecs(world: &mut World) {
-    send_with_codecs(world, &["gzip", "snappy", "lz4", "zstd", "none"]);
-}
-
-fn send_with_codecs(world: &mut World, codecs: &[&str]) {
-    for codec in codecs {
+    for codec in ["gzip", "snappy", "lz4", "zstd", "none"] {
         world.topic.compress_with(codec);
         world.send(60);
     }
@@ -123,7 +119,6 @@ fn expect_batches(world: &mut World) {
 }
 
 fn odd_records(world: &mut World) {
-    const ITEM: Option<&str> = Some(r#"{"sku": 1}"#);
     world.execute("DELETE FROM reservation");
     let topic = &mut world.topic;
     topic.send(None, Some("no key"), ITEM);
@@ -151,12 +146,14 @@ fn odd_records(world: &mut World) {
         "no key",
     ];
     assert_eq!(effects, expected);
-    let stored: Vec<String> = world.value(
+    // A retry continues the trace that the stored headers name.
+    let stored: Vec<String> = world.value(&format!(
         r#"SELECT ARRAY(
                SELECT concat_ws(' ', split_part(m.idempotence_id, ':', 1), v.status, m.attempts) COLLATE "C"
                FROM inbox.inbox_messages v JOIN inbox.sequenced_message m USING (id)
-               WHERE m.headers ->> 'trace' = 't-1' AND m.headers ->> 'kafka_record' ~ '^test_\d+-\d+@\d+$' ORDER BY 1)"#,
-    );
+               WHERE m.headers ->> 'traceparent' = '{TRACEPARENT}'
+                 AND m.headers ->> 'kafka_record' ~ '^test_\d+-\d+@\d+$' ORDER BY 1)"#,
+    ));
     let expected = [
         "after unparsable waiting 0",
         "invalid dead 1",
@@ -177,7 +174,7 @@ fn odd_records(world: &mut World) {
 #[test]
 fn rust_survives_a_database_crash_and_a_broker_restart_in_the_middle_of_a_batch() {
     let _servers = SERVERS.write().unwrap_or_else(PoisonError::into_inner);
-    let mut world = World::start(&CLUSTER, Example::Rust, 2);
+    let mut world = World::start(&CLUSTER, Example::RUST, 2);
     let mut holder = Session::new(&world.database);
     holder.run("BEGIN; LOCK reservation IN SHARE MODE");
     world.send(120);

@@ -1,10 +1,14 @@
 //! A topic with 12 partitions, and the consumer group of the same name.
 
-use std::{sync::LazyLock, time::Duration};
+use std::{mem, sync::LazyLock, time::Duration};
 
+use inbox_test_support::wait_for;
 use rdkafka::{
-    ClientConfig, TopicPartitionList,
-    admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},
+    ClientConfig, Offset, TopicPartitionList,
+    admin::{
+        AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication,
+    },
+    client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer},
     error::KafkaResult,
     message::{Header, OwnedHeaders},
@@ -18,12 +22,22 @@ pub const PATIENCE: Duration = Duration::from_secs(300);
 /// For a question that the caller repeats.
 const MOMENT: Duration = Duration::from_secs(10);
 
+/// Each record has this header.
+pub const TRACEPARENT: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
+
 pub static BROKER: LazyLock<Kafka> = LazyLock::new(|| Kafka::start(&SMALL_JVM).unwrap());
+
+/// How a producer's transaction ends.
+pub enum End {
+    Commit,
+    Abort,
+}
 
 pub struct Topic {
     name: String,
     producer: ThreadedProducer<DefaultProducerContext>,
     observer: BaseConsumer,
+    /// Includes the markers that end transactions.
     records: i64,
 }
 
@@ -42,18 +56,26 @@ fn producer(codec: &str) -> ThreadedProducer<DefaultProducerContext> {
     settings.set("compression.type", codec).create().unwrap()
 }
 
+fn administer<T>(
+    request: impl AsyncFnOnce(&AdminClient<DefaultClientContext>, &AdminOptions) -> KafkaResult<T>,
+) -> T {
+    let admin = settings().create().unwrap();
+    let options = AdminOptions::new()
+        .request_timeout(Some(PATIENCE))
+        .operation_timeout(Some(PATIENCE));
+    let runtime = tokio::runtime::Builder::new_current_thread().build();
+    runtime
+        .unwrap()
+        .block_on(request(&admin, &options))
+        .unwrap()
+}
+
 impl Topic {
     pub fn create(name: &str) -> Self {
-        let admin: AdminClient<_> = settings().create().unwrap();
         let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(1));
-        let options = AdminOptions::new()
-            .request_timeout(Some(PATIENCE))
-            .operation_timeout(Some(PATIENCE));
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .unwrap();
-        let created = runtime.block_on(admin.create_topics([&topic], &options));
-        assert_eq!(created.unwrap(), [Ok(name.to_owned())]);
+        let created =
+            administer(async |admin, options| admin.create_topics([&topic], options).await);
+        assert_eq!(created, [Ok(name.to_owned())]);
         Self {
             name: name.to_owned(),
             producer: producer("none"),
@@ -67,17 +89,76 @@ impl Topic {
         self.producer = producer(codec);
     }
 
-    pub fn send(&mut self, key: Option<&[u8]>, id: Option<&str>, payload: Option<&str>) {
-        let mut headers = OwnedHeaders::new().insert(Header {
-            key: "trace",
-            value: Some("t-1"),
+    /// Makes the broker compress all later records.
+    pub fn recompress_with(&self, codec: &str) {
+        let topic = ResourceSpecifier::Topic(&self.name);
+        let change = AlterConfig::new(topic).set("compression.type", codec);
+        administer(async |admin, options| admin.alter_configs([&change], options).await);
+        wait_for("the topic's new setting", || {
+            let found =
+                administer(async |admin, options| admin.describe_configs([&topic], options).await);
+            let setting = found[0].as_ref().ok()?.get("compression.type")?;
+            (setting.value.as_deref() == Some(codec)).then_some(())
         });
-        if id.is_some() {
-            headers = headers.insert(Header {
-                key: "id",
-                value: id,
-            });
+    }
+
+    /// Deletes all records, as the topic's retention would.
+    pub fn delete_records(&self) {
+        self.flush();
+        let mut ends = self.partitions();
+        ends.set_all_offsets(Offset::End).unwrap();
+        let starts = administer(async |admin, options| admin.delete_records(&ends, options).await);
+        starts.elements().iter().for_each(|it| it.error().unwrap());
+    }
+
+    /// One producer sends each id in a transaction of its own.
+    pub fn send_in_transactions(
+        &mut self,
+        key: &[u8],
+        payload: Option<&str>,
+        plan: &[(&str, End)],
+    ) {
+        self.flush();
+        let transactional = settings()
+            .set("transactional.id", &self.name)
+            .set("transaction.timeout.ms", PATIENCE.as_millis().to_string())
+            .create();
+        let plain = mem::replace(&mut self.producer, transactional.unwrap());
+        self.producer.init_transactions(PATIENCE).unwrap();
+        for (id, end) in plan {
+            self.producer.begin_transaction().unwrap();
+            self.send(Some(key), Some(id), payload);
+            self.flush();
+            match end {
+                End::Commit => self.producer.commit_transaction(PATIENCE).unwrap(),
+                End::Abort => self.producer.abort_transaction(PATIENCE).unwrap(),
+            }
+            self.records += 1;
         }
+        self.producer = plain;
+        wait_for("the broker to write the last marker", || {
+            let ends = (0..PARTITIONS).map(|it| self.end_of(it).ok());
+            (ends.sum::<Option<i64>>()? == self.records).then_some(())
+        });
+    }
+
+    pub fn send(&mut self, key: Option<&[u8]>, id: Option<&str>, payload: Option<&str>) {
+        let header = id.map(|id| ("id", Some(id.as_bytes())));
+        self.send_with(key, header.as_slice(), payload);
+    }
+
+    pub fn send_with(
+        &mut self,
+        key: Option<&[u8]>,
+        headers: &[(&str, Option<&[u8]>)],
+        payload: Option<&str>,
+    ) {
+        let headers = [("traceparent", Some(TRACEPARENT.as_bytes()))]
+            .iter()
+            .chain(headers)
+            .fold(OwnedHeaders::new(), |all, &(key, value)| {
+                all.insert(Header { key, value })
+            });
         let record = BaseRecord {
             key,
             payload,
@@ -91,12 +172,23 @@ impl Topic {
         self.producer.flush(PATIENCE).unwrap();
     }
 
-    /// Returns whether the group has committed the offsets of all records.
-    pub fn is_acknowledged(&self) -> bool {
+    fn partitions(&self) -> TopicPartitionList {
         let mut partitions = TopicPartitionList::new();
         partitions.add_partition_range(&self.name, 0, PARTITIONS - 1);
+        partitions
+    }
+
+    fn end_of(&self, partition: i32) -> KafkaResult<i64> {
+        let watermarks = self
+            .observer
+            .fetch_watermarks(&self.name, partition, MOMENT);
+        watermarks.map(|(_, end)| end)
+    }
+
+    /// Returns whether the group has committed the offsets of all records.
+    pub fn is_acknowledged(&self) -> bool {
         self.observer
-            .committed_offsets(partitions, MOMENT)
+            .committed_offsets(self.partitions(), MOMENT)
             .is_ok_and(|list| {
                 let offsets = list
                     .elements()
@@ -108,18 +200,14 @@ impl Topic {
 
     /// Describes how many records were sent, and how far the group has got in each partition.
     pub fn offsets(&self) -> KafkaResult<String> {
-        let mut partitions = TopicPartitionList::new();
-        partitions.add_partition_range(&self.name, 0, PARTITIONS - 1);
         let mut lines = vec![format!("{} records were sent", self.records)];
         for it in self
             .observer
-            .committed_offsets(partitions, MOMENT)?
+            .committed_offsets(self.partitions(), MOMENT)?
             .elements()
         {
             let (partition, committed) = (it.partition(), it.offset());
-            let (_, end) = self
-                .observer
-                .fetch_watermarks(&self.name, partition, MOMENT)?;
+            let end = self.end_of(partition)?;
             lines.push(format!(
                 "partition {partition}: committed {committed:?}, end {end}"
             ));

@@ -11,7 +11,7 @@ use postgres::{Client, types::FromSqlOwned};
 use throwaway_cluster::Cluster;
 
 use crate::{
-    instance::{Addresses, Example, Instance},
+    instance::{Example, Instance, Settings},
     report,
     topic::{BROKER, PATIENCE, Topic},
 };
@@ -48,7 +48,8 @@ pub struct World {
     pub orders: usize,
     /// How many different messages `send` has sent.
     pub sent: usize,
-    addresses: Addresses,
+    /// For the instances that start next.
+    pub settings: Settings,
 }
 
 impl Drop for World {
@@ -82,10 +83,15 @@ impl World {
             instances: Vec::new(),
             topic: Topic::create(database.name()),
             observer: database.observer(),
-            addresses: Addresses {
+            settings: Settings {
                 brokers: BROKER.address(),
-                port: cluster.port(),
+                url: format!(
+                    "postgresql://127.0.0.1:{}/{}?user=postgres",
+                    cluster.port(),
+                    database.name()
+                ),
                 database: database.name().to_owned(),
+                session_timeout_ms: 6000, // the shortest that a broker allows
             },
             database,
             logs: Vec::new(),
@@ -105,7 +111,7 @@ impl World {
     pub fn start_instance(&mut self) {
         // No name is the start of another one.
         let name = format!("instance{:04}", self.logs.len() + 1);
-        let instance = Instance::start(self.example, name.clone(), &self.addresses);
+        let instance = Instance::start(self.example, name.clone(), &self.settings);
         self.logs.push((name, instance.open_log()));
         self.instances.push(instance);
     }

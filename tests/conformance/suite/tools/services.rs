@@ -92,6 +92,26 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
     }
 }
 
+#[test]
+fn the_jetstream_service_keeps_different_ids_apart() {
+    let (database, nats) = (EDITIONS[0].database(), Nats::start());
+    let _service = Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
+    wait_for("the stream", || nats.has_stream("events").then_some(()));
+    let headers: [&[u8]; 5] = [
+        b"Event-Id: a\xfe\r\n",
+        b"Event-Id: a\xff\r\n",
+        b"Event-Id: binary key\r\nEvent-Key: \xff\r\n",
+        b"Event-Id: cause\r\nEvent-Id: first\r\n",
+        b"Event-Id: cause\r\nEvent-Id: second\r\n",
+    ];
+    for it in headers {
+        nats.publish_bytes("events.billing", it, b"{}");
+    }
+    expect_ledger(&database, &["first", "second"]);
+    let dead_letters = "SELECT count(*) FROM inbox.inbox_dead_letters";
+    assert_eq!(database.value::<i64>(dead_letters), 3);
+}
+
 struct Webhook {
     address: String,
     _server: Process,
