@@ -43,6 +43,21 @@ LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 42949672
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fingerprint(hash bytea) RETURNS bytea
 LANGUAGE sql IMMUTABLE RETURN substring(hash FROM 11);
 
+-- Whether a page has a fingerprint, or NULL if it has none. position() alone is cheaper, so callers try it first.
+-- But half of its matches span two neighbouring fingerprints, and each would read hashes, usually from disk.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_has_fingerprint(fingerprints bytea, fingerprint bytea) RETURNS boolean
+LANGUAGE plpgsql IMMUTABLE STRICT AS $$
+DECLARE
+    place integer;
+BEGIN
+    LOOP
+        place := position(fingerprint IN fingerprints);
+        EXIT WHEN place = 0 OR place % 2 = 1;
+        fingerprints := substring(fingerprints FROM place + 1);
+    END LOOP;
+    RETURN place > 0;
+END $$;
+
 -- Whether a hash is in its page. It reads only the 40 hashes around its place, which are usually in one block. That is
 -- easy to guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
@@ -62,12 +77,16 @@ DO $$
 DECLARE
     one text := $case$
         WHEN %s THEN
-            SELECT CASE WHEN position(fingerprint IN p.fingerprints) = 0 THEN '' ELSE p.hashes END INTO candidates
+            SELECT CASE WHEN position(fingerprint IN p.fingerprints) = 0 THEN ''
+                WHEN NOT @extschema@._inbox_has_fingerprint(p.fingerprints, fingerprint) THEN ''
+                ELSE p.hashes END INTO candidates
             FROM @extschema@.inbox_packed_%1$s p WHERE p.page = place;$case$;
     many text := $case$
         WHEN %s THEN answers := ARRAY(
             SELECT (
                 SELECT CASE WHEN position(@extschema@._inbox_fingerprint(hash) IN p.fingerprints) = 0 THEN false
+                    WHEN NOT @extschema@._inbox_has_fingerprint(p.fingerprints, @extschema@._inbox_fingerprint(hash))
+                        THEN false
                     ELSE @extschema@._inbox_page_has(p.hashes, hash, pages) END
                 FROM @extschema@.inbox_packed_%1$s p WHERE p.page = @extschema@._inbox_page(hash, pages))
             FROM (SELECT unnest(wanted)) AS w (hash));$case$;

@@ -155,6 +155,24 @@ fn g1_a_matching_fingerprint_makes_no_duplicate() {
 }
 
 #[test]
+fn g1_a_match_across_two_fingerprints_reads_no_hash_and_hides_no_claim() {
+    // aabb only spans two fingerprints. ccdd and eeee do so before their real place.
+    const HASHES: &str = "ARRAY(
+        SELECT int8send(n) || decode('0000' || coalesce(('{01aa,bb02,03cc,dd04,ccdd,05ee,eeee}'::text[])[n], 'ffff'), 'hex')
+        FROM generate_series(1, 470::bigint) AS n)";
+    let database = Database::new();
+    database.execute(&format!("SELECT _inbox_write_pages(0, 1, {HASHES})"));
+    for copies in [1, 2] {
+        let search = format!("_inbox_search_run(0, 1, array_fill(hash, ARRAY[{copies}]))");
+        let found = format!("SELECT sum(cardinality({search})) FROM unnest({HASHES}) AS hash");
+        assert_eq!(database.value::<i64>(&found), 470 * copies);
+        let new = format!("SELECT {search} FROM decode(lpad('aabb', 24, '0'), 'hex') AS hash");
+        let [_, hashes] = blocks(&mut Session::new(&database), &new);
+        assert_eq!(hashes, 0);
+    }
+}
+
+#[test]
 fn g1_a_merged_run_has_all_names_or_is_searched_for_any() {
     in_both_editions(|edition| {
         // The last is too many for a new run, and the one before for a merged run.
