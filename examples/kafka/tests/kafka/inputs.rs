@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use serde_json::json;
 use throwaway_cluster::Cluster;
 
 use crate::{CLUSTER, ITEM, instance::Example, share_servers, topic::End, world::World};
@@ -46,13 +47,30 @@ fn spring() {
 fn node_outlives_a_long_rebalance() {
     let _servers = share_servers();
     let world = &mut World::start(&CLUSTER, Example::NODE, 0);
-    world.settings.session_timeout_ms = 60_000;
+    world.settings.node_options = Some(json!({}));
     (0..2).for_each(|_| world.start_instance());
     world.wait_for_group();
     drop(world.instances.remove(0));
     world.start_instance();
     world.send(60);
     world.verify();
+}
+
+/// `docs/brokers.md` advises this setting. Without it, the new partitions stay unread.
+#[test]
+fn node_reads_added_partitions_with_the_new_group_protocol() {
+    let _servers = share_servers();
+    let world = &mut World::start(&CLUSTER, Example::NODE, 0);
+    world.settings.node_options = Some(json!({"groupProtocol": "consumer"}));
+    world.start_instance();
+    world.send(60);
+    world.verify();
+    world.topic.double_partitions();
+    world.send(60);
+    world.wait("the records of all partitions", |world| {
+        let reservations: i64 = world.value("SELECT count(*) FROM reservation");
+        (reservations == 120).then_some(())
+    });
 }
 
 fn read_backlog(example: Example) {

@@ -44,10 +44,12 @@ pub struct Settings {
     pub brokers: String,
     pub url: String,
     pub database: String,
-    /// The group notices a dead member after this time.
-    pub session_timeout_ms: u32,
+    /// Replaces the tests' own `KAFKA_OPTIONS`, apart from Node's client id.
+    pub node_options: Option<Value>,
 }
 
+/// The group notices a dead member after the shortest time that a broker allows.
+const SESSION_TIMEOUT_MS: u32 = 6000;
 const HEARTBEAT_MS: u32 = 300;
 
 const CONCURRENCY: &str = "spring.kafka.listener.concurrency=";
@@ -105,19 +107,20 @@ impl Language {
         command
     }
 
-    fn kafka_options(self, name: &str, session_timeout_ms: u32) -> Value {
+    fn kafka_options(self, name: &str, node_options: Option<Value>) -> Value {
         match self {
             Self::Rust | Self::Python => json!({
                 "client.id": name,
-                "session.timeout.ms": session_timeout_ms.to_string(),
+                "session.timeout.ms": SESSION_TIMEOUT_MS.to_string(),
                 "heartbeat.interval.ms": HEARTBEAT_MS.to_string(),
                 "auto.commit.interval.ms": "200",
             }),
-            Self::Node => json!({
-                "clientId": name,
-                "sessionTimeout": session_timeout_ms,
-                "heartbeatInterval": HEARTBEAT_MS,
-            }),
+            Self::Node => {
+                let hasty = json!({"sessionTimeout": SESSION_TIMEOUT_MS, "heartbeatInterval": HEARTBEAT_MS});
+                let mut options = node_options.unwrap_or(hasty);
+                options["clientId"] = name.into();
+                options
+            }
         }
     }
 }
@@ -156,12 +159,12 @@ impl Example {
             brokers,
             url,
             database,
-            session_timeout_ms,
+            node_options,
         } = settings;
         let mut command;
         match self {
             Self::Guide(language) | Self::Bulk(language) => {
-                let options = language.kafka_options(name, *session_timeout_ms);
+                let options = language.kafka_options(name, node_options.clone());
                 command = language.command(matches!(self, Self::Bulk(_)));
                 command
                     .env("KAFKA_OPTIONS", options.to_string())
@@ -180,7 +183,7 @@ impl Example {
                     .arg(format!("--spring.kafka.bootstrap-servers={brokers}"))
                     .arg(format!("--spring.kafka.consumer.group-id={database}"))
                     .arg(format!("--spring.kafka.consumer.client-id={name}"))
-                    .arg(format!("--spring.kafka.consumer.properties.session.timeout.ms={session_timeout_ms}"))
+                    .arg(format!("--spring.kafka.consumer.properties.session.timeout.ms={SESSION_TIMEOUT_MS}"))
                     .arg(format!("--spring.kafka.consumer.properties.heartbeat.interval.ms={HEARTBEAT_MS}"))
                     .arg("--logging.level.root=warn");
             }

@@ -6,7 +6,8 @@ use inbox_test_support::wait_for;
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     admin::{
-        AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication,
+        AdminClient, AdminOptions, AlterConfig, NewPartitions, NewTopic, ResourceSpecifier,
+        TopicReplication,
     },
     client::DefaultClientContext,
     consumer::{BaseConsumer, Consumer},
@@ -100,6 +101,21 @@ impl Topic {
             let setting = found[0].as_ref().ok()?.get("compression.type")?;
             (setting.value.as_deref() == Some(codec)).then_some(())
         });
+    }
+
+    /// `send` then uses the new partitions too, but `is_acknowledged` does not know them.
+    pub fn double_partitions(&mut self) {
+        let change = NewPartitions::new(&self.name, 2 * PARTITIONS as usize);
+        administer(async |admin, options| admin.create_partitions([&change], options).await);
+        wait_for("the new partitions", || {
+            let metadata = self
+                .producer
+                .client()
+                .fetch_metadata(Some(&self.name), MOMENT)
+                .ok()?;
+            (metadata.topics()[0].partitions().len() == change.new_partition_count).then_some(())
+        });
+        self.compress_with("none"); // a new producer cannot have the old number
     }
 
     /// Deletes all records, as the topic's retention would.

@@ -91,7 +91,7 @@ impl World {
                     database.name()
                 ),
                 database: database.name().to_owned(),
-                session_timeout_ms: 6000, // the shortest that a broker allows
+                node_options: None,
             },
             database,
             logs: Vec::new(),
