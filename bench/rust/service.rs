@@ -1,22 +1,54 @@
-//! The Rust services of ../src/guides.rs. Without arguments, this is the service of docs/rust.md as printed. With
-//! `single|batches|by-hand CONCURRENCY`, it is a variant with the same handler.
+//! The Rust services of ../src/program.rs. `simple` and `bulk` are those of docs/rust.md as printed, and a second argument
+//! chooses a variant with the same handler.
 
-/// The variants are a child of this module, so that they can use the guide's private items.
+mod by_hand;
+
+use std::{env, future, time::Duration};
+
+use anyhow::{bail, ensure};
+use sequential_inbox_client::{Message, consumer::Consumer};
+use sqlx::{PgPool, postgres::PgPoolOptions};
+
+// The variants are children of their guide's module, so that they can use its private items.
 #[path = "."]
-mod guide {
+mod simple_guide {
     include!(concat!(env!("OUT_DIR"), "/rust/src/main.rs"));
+    pub(crate) mod simple;
+}
 
-    mod variants;
+#[path = "."]
+mod bulk_guide {
+    include!(concat!(env!("OUT_DIR"), "/rust-bulk/src/main.rs"));
+    pub(crate) mod bulk;
+}
 
-    pub(crate) fn run(arguments: &[String]) -> anyhow::Result<()> {
-        match arguments {
-            [] => main(),
-            [way, concurrency] => variants::run(way, concurrency.parse()?),
-            _ => anyhow::bail!("expected no arguments, or a way and a concurrency"),
-        }
-    }
+async fn connect() -> anyhow::Result<PgPool> {
+    let options = PgPoolOptions::new().max_connections(21);
+    Ok(options.connect(&env::var("DATABASE_URL")?).await?)
+}
+
+/// Sets the guide's options. The backoff is short, so that a sample includes the retries.
+fn with_workers(orders: Consumer<PgPool>, concurrency: usize) -> Consumer<PgPool> {
+    let orders = orders
+        .concurrency(concurrency)
+        .timeout(Duration::from_secs(20))
+        .backoff(Duration::from_secs(1));
+    tokio::spawn(orders.work(concurrency, future::pending::<()>()));
+    orders
+}
+
+/// Fails the first attempt of one message in 100. An id begins with a random number.
+fn fail_sometimes(message: &Message<'_>) -> anyhow::Result<()> {
+    let is_chosen = u32::from_str_radix(&message.id[..8], 16)?.is_multiple_of(100);
+    ensure!(!is_chosen || message.attempts > 0, "failed on purpose");
+    Ok(())
 }
 
 fn main() -> anyhow::Result<()> {
-    guide::run(&Vec::from_iter(std::env::args().skip(1)))
+    let (handler, variant) = (env::args().nth(1), env::args().nth(2));
+    match handler.as_deref() {
+        Some("simple") => simple_guide::simple::run(variant.as_deref()),
+        Some("bulk") => bulk_guide::bulk::run(variant.as_deref()),
+        _ => bail!("expected `simple` or `bulk`"),
+    }
 }

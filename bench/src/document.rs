@@ -4,14 +4,16 @@ use std::fs;
 
 use anyhow::Context;
 
-const PAGE: &str = "docs/performance.md";
+const PAGES: [&str; 2] = ["docs/performance.md", "bench/README.md"];
 
-/// Writes the result of a benchmark into its place, if the page has one.
+/// Writes the result of a benchmark into its place, if a page has one.
 pub(crate) fn write(name: &str, figures: &str) -> anyhow::Result<()> {
-    match insert(&fs::read_to_string(PAGE).context(PAGE)?, name, figures) {
-        Some(page) => fs::write(PAGE, page)?,
-        None => eprintln!("{PAGE} does not show {name}."),
+    for path in PAGES {
+        if let Some(page) = insert(&fs::read_to_string(path).context(path)?, name, figures) {
+            return Ok(fs::write(path, page)?);
+        }
     }
+    eprintln!("No page shows {name}.");
     Ok(())
 }
 

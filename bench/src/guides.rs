@@ -1,219 +1,167 @@
-//! The services of the guides behind a real Kafka broker, with the database a millisecond away, against a hand-written inbox.
+//! The rate and the latency of the guides' services, against hand-written inboxes.
 
-use std::{
-    collections::HashMap,
-    fmt::Write,
-    thread,
-    time::{Duration, Instant, SystemTime},
-};
+use std::{collections::HashMap, fmt::Write};
 
-use anyhow::{Context, ensure};
-use throwaway_broker::kafka::{Kafka, SMALL_JVM};
+use anyhow::Context;
 
 use crate::{
     aged, aging,
     compare::{median_ratio, quantile},
-    link::Link,
-    program::{self, CONCURRENCY, Program, Running},
-    server::{Server, Session},
+    program::{
+        Handler::{self, Bulk, Simple},
+        Program::{self, ByHand, Failing, Node, Python, Rust, Serial},
+    },
+    server::Server,
     service::RATE,
-    topic::{PATIENCE, Topic},
+    topic::Topic,
+    turn::{Stage, Turn},
     workload::{EXTENSION, INBOX_SQL},
 };
 
-const EMPTY_DATABASE: &str = "guides";
-/// No service may finish them within its turn.
-const BACKLOG: usize = 50_000;
-/// Meanwhile the pool fills, each connection plans its statements, and batches grow.
-const WARM_UP: Duration = Duration::from_secs(3);
-const WINDOW: Duration = Duration::from_secs(3);
+/// No service may finish the backlog within its turn.
+const BACKLOG: usize = 1_000_000;
 
-/// The first three measure the rate in a backlog, and the others the latency at [`RATE`] in the aged inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Column {
-    /// Like `Empty`, with a concurrency of 1.
-    Serial,
-    Empty,
-    Aged,
-    Steady,
-    SteadyLocal,
+enum Inbox {
+    Sql,
+    Extension,
+    AgedSql,
+    AgedExtension,
 }
-use Column::{Aged, Empty, Serial, Steady, SteadyLocal};
+use Inbox::{AgedExtension, AgedSql, Extension, Sql};
 
-const COLUMNS: [Column; 5] = [Serial, Empty, Aged, Steady, SteadyLocal];
+impl Inbox {
+    fn database_and_edition(self) -> (&'static str, &'static str) {
+        match self {
+            Sql => ("empty_sql", INBOX_SQL),
+            Extension => ("empty_extension", EXTENSION),
+            AgedSql => (aged::DATABASE, INBOX_SQL),
+            AgedExtension => (aged::DATABASE, EXTENSION),
+        }
+    }
+}
 
-/// Label, program, edition and the columns that are measured.
-type Row = (&'static str, Program, &'static str, &'static [Column]);
-
-/// The first is the baseline.
-#[rustfmt::skip]
-const ROWS: [Row; 7] = [
-    ("hand-written, Rust",             Program::ByHand,          EXTENSION, &[Serial, Empty, Steady, SteadyLocal]),
-    ("Rust guide, extension",          Program::Rust,            EXTENSION, &COLUMNS),
-    ("Rust with batches, extension",   Program::RustWithBatches, EXTENSION, &[Empty, Aged, Steady, SteadyLocal]),
-    ("Rust guide, `inbox.sql`",        Program::Rust,            INBOX_SQL, &[Empty, Aged]),
-    ("Rust with batches, `inbox.sql`", Program::RustWithBatches, INBOX_SQL, &[Empty, Aged, Steady, SteadyLocal]),
-    ("Python guide, extension",        Program::Python,          EXTENSION, &[Serial, Empty]),
-    ("Node guide, extension",          Program::Node,            EXTENSION, &[Serial, Empty]),
+/// The rows of the first table, which also has the p95. A hand-written inbox uses only the tables of its database.
+const HEADLINE: [(&str, Program, Inbox); 5] = [
+    ("hand-written, empty", ByHand, Sql),
+    ("`inbox.sql`, empty", Rust, Sql),
+    ("extension, empty", Rust, Extension),
+    ("`inbox.sql`, aged", Rust, AgedSql),
+    ("extension, aged", Rust, AgedExtension),
 ];
 
-/// The number of commits between two times, and their p95 since the send, in milliseconds.
-const FIGURES: &str = "
-    SELECT count(*), 1000 * percentile_cont(0.95) WITHIN GROUP (
-        ORDER BY date_part('epoch', committed) - split_part(message_id, '/', 3)::float8)
-    FROM reservation, pg_xact_commit_timestamp(xmin) AS committed WHERE committed BETWEEN $1 AND $2";
+const OTHERS: [(&str, Program, Inbox); 6] = [
+    ("Python, `inbox.sql`", Python, Sql),
+    ("Python, extension", Python, Extension),
+    ("Node, `inbox.sql`", Node, Sql),
+    ("Node, extension", Node, Extension),
+    ("Rust, one in 100 fails, `inbox.sql`", Failing, Sql),
+    ("Rust, one in 100 fails, extension", Failing, Extension),
+];
 
-/// Counts the effects that are doubled, out of order, or behind a missing one.
-const MISPLACED: &str = "
-    SELECT count(*) FROM (
-        SELECT message_id, row_number() OVER (PARTITION BY order_id ORDER BY number) AS place FROM reservation) AS r
-    WHERE split_part(message_id, '/', 2)::bigint <> place";
+type Case = (Program, Handler, Inbox);
 
-const END_OTHER_SESSIONS: &str = "
-    SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
-    WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
-
-/// What all turns share.
-struct Setup<'a> {
+/// A measurement in progress. It prints each figure at once, because all take over twenty minutes.
+struct Run<'a> {
     server: &'a Server,
-    link: Link,
     backlog: Topic,
-    broker: Kafka,
+    stage: Stage<'a>,
+    rates: HashMap<Case, Vec<f64>>,
 }
 
-impl Setup<'_> {
-    /// Runs a new process, and returns its rate or its p95. The p95 of one that falls behind is infinite.
-    fn measure(&self, (_, program, edition, _): Row, column: Column) -> anyhow::Result<f64> {
-        let (concurrency, port, database) = match column {
-            Serial => (1, self.link.port, EMPTY_DATABASE),
-            Empty => (CONCURRENCY, self.link.port, EMPTY_DATABASE),
-            Aged | Steady => (CONCURRENCY, self.link.port, aged::DATABASE),
-            SteadyLocal => (CONCURRENCY, self.server.cluster.port(), aged::DATABASE),
-        };
-        let session = &mut self.server.connect_to(database)?;
-        session.execute("TRUNCATE reservation")?;
-        aged::forget_rounds(session)?;
-        aged::switch(session, edition)?;
-        let mut steady = match column {
-            Steady | SteadyLocal => Some(Topic::create(&self.broker, 200)?),
-            Serial | Empty | Aged => None,
-        };
-
-        let url = format!("postgres://postgres@127.0.0.1:{port}/{database}");
-        let mut service =
-            program.start(concurrency, steady.as_ref().unwrap_or(&self.backlog), &url)?;
-        wait_for_effects(session, &mut service, 2 * concurrency)?;
-        let warm_up = if self.server.is_quick {
-            Duration::ZERO
-        } else {
-            WARM_UP
-        };
-        let begin = SystemTime::now() + warm_up;
-        match &mut steady {
-            Some(topic) => topic.send_until(begin + WINDOW)?,
-            None => thread::sleep(warm_up + WINDOW),
-        }
-        service.ensure_alive()?;
-        drop(service);
-        session.execute(END_OTHER_SESSIONS)?;
-        verify(session)?;
-
-        let (rate, p95) = figures(session, begin)?;
-        Ok(match steady {
-            None => rate,
-            Some(_) if rate >= 0.95 * RATE as f64 => p95,
-            Some(_) => f64::INFINITY,
-        })
+impl Run<'_> {
+    fn begin(&self, (program, handler, inbox): Case, topic: &Topic) -> anyhow::Result<Turn> {
+        let (database, edition) = inbox.database_and_edition();
+        aged::switch(&mut self.server.connect_to(database)?, edition)?;
+        self.stage.begin(program, handler, database, topic)
     }
-}
 
-fn effects(session: &mut Session) -> anyhow::Result<usize> {
-    Ok(session.number("SELECT count(*) FROM reservation")? as usize)
-}
-
-fn wait_for_effects(
-    session: &mut Session,
-    service: &mut Running,
-    count: usize,
-) -> anyhow::Result<()> {
-    let deadline = Instant::now() + PATIENCE;
-    while effects(session)? < count {
-        service.ensure_alive()?;
-        ensure!(Instant::now() < deadline, "the service is stuck");
-        thread::sleep(Duration::from_millis(20));
+    fn measure_rate(&self, case: Case) -> anyhow::Result<f64> {
+        let rate = self
+            .begin(case, &self.backlog)
+            .and_then(|it| it.rate(BACKLOG));
+        let rate = rate.with_context(|| format!("{case:?}"))?;
+        eprintln!("{case:?}: {rate:.0} messages/s");
+        Ok(rate)
     }
-    Ok(())
-}
 
-fn verify(session: &mut Session) -> anyhow::Result<()> {
-    ensure!(session.number(MISPLACED)? == 0, "an effect is misplaced");
-    ensure!(effects(session)? < BACKLOG, "the backlog is too small");
-    let stored = session.number("SELECT count(*) FROM sequenced_message")?;
-    ensure!(stored == 0, "a healthy message has failed");
-    Ok(())
-}
-
-/// Returns the rate and the p95 in the window.
-fn figures(session: &Session, begin: SystemTime) -> anyhow::Result<(f64, f64)> {
-    let Session { runtime, client } = session;
-    let row = runtime.block_on(client.query_one(FIGURES, &[&begin, &(begin + WINDOW)]))?;
-    let (count, p95): (i64, Option<f64>) = (row.get(0), row.get(1));
-    Ok((
-        count as f64 / WINDOW.as_secs_f64(),
-        p95.unwrap_or(f64::INFINITY),
-    ))
-}
-
-/// Returns the figures of each round, by row and column. The rows take turns, because the machine's speed varies.
-fn measure_all(server: &Server) -> anyhow::Result<HashMap<(usize, Column), Vec<f64>>> {
-    // The optimizing compiler of a new JVM would take a core from the first turns.
-    let broker = Kafka::start(&SMALL_JVM)?;
-    let setup = Setup {
-        server,
-        link: Link::to(server.cluster.port())?,
-        backlog: Topic::create(&broker, BACKLOG)?,
-        broker,
-    };
-    let mut cells = HashMap::<_, Vec<_>>::new();
-    for column in COLUMNS.repeat(server.rounds.min(3)) {
-        for (number, row @ (label, .., columns)) in ROWS.into_iter().enumerate() {
-            if columns.contains(&column) {
-                let figure = setup.measure(row, column).context(label)?;
-                eprintln!("{label}, {column:?}: {figure:.0}");
-                cells.entry((number, column)).or_default().push(figure);
+    /// The cases take turns, because the machine's speed varies.
+    fn measure_round(&mut self) -> anyhow::Result<()> {
+        for (_, program, inbox) in HEADLINE.into_iter().chain(OTHERS) {
+            for case in [Simple, Bulk].map(|it| (program, it, inbox)) {
+                let rate = self.measure_rate(case)?;
+                self.rates.entry(case).or_default().push(rate);
             }
         }
+        Ok(())
     }
-    Ok(cells)
+
+    /// A service that does not reach [`RATE`] in a backlog needs no sample.
+    fn measure_p95(&self, case: Case) -> anyhow::Result<String> {
+        let mut p95 = None;
+        if self.median(case) > RATE as f64 {
+            let mut topic = Topic::create(&self.stage.broker, 200)?;
+            p95 = self.begin(case, &topic)?.p95(&mut topic)?;
+        }
+        let cell = p95.map_or("falls behind".to_owned(), |it| format!("{it:.0} ms"));
+        eprintln!("{case:?}: {cell}");
+        Ok(cell)
+    }
+
+    fn median(&self, case: Case) -> f64 {
+        quantile(&mut self.rates[&case].clone(), 0.5)
+    }
+
+    /// The ratio is against the hand-written inbox with the same handler.
+    fn rate_cell(&self, case @ (_, handler, _): Case) -> String {
+        let ratio = median_ratio(&self.rates[&case], &self.rates[&(ByHand, handler, Sql)]);
+        format!("{:.0} ({ratio:.2})", self.median(case))
+    }
 }
 
-fn cell(column: Column, rounds: &[f64], baseline: &[f64]) -> String {
-    let median = quantile(&mut rounds.to_vec(), 0.5);
-    match column {
-        Serial => format!("{median:.0}"),
-        Empty | Aged => format!("{median:.0} ({:.2})", median_ratio(rounds, baseline)),
-        Steady | SteadyLocal if median.is_finite() => format!("{median:.0} ms"),
-        Steady | SteadyLocal => "falls behind".to_owned(),
-    }
-}
-
-pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
-    program::build_packages()?;
+pub(crate) fn tables(server: &Server) -> anyhow::Result<String> {
     let millions = aging::packed(&mut aged::open(server)?)? as f64 / 1e6;
-    aged::create(server, EMPTY_DATABASE, EXTENSION)?;
-    let cells = measure_all(server)?;
+    for (database, edition) in [Sql, Extension].map(Inbox::database_and_edition) {
+        aged::create(server, database, edition)?;
+    }
+    let stage = Stage::new(server)?;
+    let backlog = Topic::create(&stage.broker, BACKLOG)?;
+    let mut run = Run {
+        server,
+        backlog,
+        stage,
+        rates: HashMap::new(),
+    };
+    let serial = run.measure_rate((Serial, Simple, Extension))?;
+    run.measure_round()?;
+    let mut latencies = HashMap::new();
+    for (_, program, inbox) in HEADLINE {
+        for case in [Simple, Bulk].map(|it| (program, it, inbox)) {
+            latencies.insert(case, run.measure_p95(case)?);
+        }
+    }
+    (1..server.rounds.min(3)).try_for_each(|_| run.measure_round())?;
+
     let mut text = format!(
         "
-| messages/s (ratio) | concurrency 1 | concurrency {CONCURRENCY} | the same with {millions:.0} million ids | p95 at {RATE}/s | p95, local database |
-|---|--:|--:|--:|--:|--:|
+| Rust | simple, messages/s | p95 at {RATE}/s | bulk, messages/s | p95 at {RATE}/s |
+|---|--:|--:|--:|--:|
 "
     );
-    for (number, (label, ..)) in ROWS.iter().enumerate() {
-        let row = COLUMNS.map(|column| match cells.get(&(number, column)) {
-            Some(rounds) => cell(column, rounds, &cells[&(0, Empty)]),
-            None => String::new(),
-        });
-        writeln!(text, "| {label} | {} |", row.join(" | "))?;
+    for (label, program, inbox) in HEADLINE {
+        write!(text, "| {label} |")?;
+        for case in [Simple, Bulk].map(|it| (program, it, inbox)) {
+            write!(text, " {} | {} |", run.rate_cell(case), latencies[&case])?;
+        }
+        writeln!(text)?;
     }
-    Ok(text)
+    text += "\n| empty inbox | simple, messages/s | bulk, messages/s |\n|---|--:|--:|\n";
+    for (label, program, inbox) in OTHERS {
+        let [simple, bulk] = [Simple, Bulk].map(|it| run.rate_cell((program, it, inbox)));
+        writeln!(text, "| {label} | {simple} | {bulk} |")?;
+    }
+    Ok(format!(
+        "{text}\nThe aged inbox has {millions:.0} million ids. At a `concurrency` of 1, the simple Rust service \
+         handles {serial:.0} messages a second with the extension.\n"
+    ))
 }

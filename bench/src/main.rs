@@ -9,6 +9,7 @@ mod growth;
 mod guides;
 mod kafka;
 mod link;
+mod memory;
 mod program;
 mod queue;
 mod server;
@@ -16,6 +17,7 @@ mod service;
 mod single;
 mod sustained;
 mod topic;
+mod turn;
 mod workload;
 
 use std::thread;
@@ -48,18 +50,19 @@ struct Options {
     #[arg(long)]
     quick: bool,
 
-    /// Write the figures into docs/performance.md
+    /// Write the figures into docs/performance.md and bench/README.md
     #[arg(long, conflicts_with = "quick")]
     document: bool,
 }
 
-/// Returns its part of docs/performance.md.
+/// Returns its figures in Markdown.
 type Benchmark = fn(&Server) -> anyhow::Result<String>;
 
 /// Each gets a new server, which has no autovacuum or checkpoint left over from the one before.
-const SEPARATE: [(&str, Benchmark); 3] = [
+const SEPARATE: [(&str, Benchmark); 4] = [
     ("single", single::table),
     ("queue", queue::table),
+    ("memory", memory::table),
     ("growth", growth::many_claims),
 ];
 
@@ -67,7 +70,7 @@ const SEPARATE: [(&str, Benchmark); 3] = [
 const AGED: [(&str, Benchmark); 5] = [
     ("upgrade", aged::upgrade),
     ("aged", aged::lookups),
-    ("guides", guides::table),
+    ("guides", guides::tables),
     ("kafka", kafka::tables),
     ("sustained", sustained::table),
 ];
@@ -116,9 +119,8 @@ fn main() -> anyhow::Result<()> {
 fn environment(server: &Server) -> anyhow::Result<String> {
     let version = server.cluster.sql("postgres", "SHOW server_version")?;
     Ok(format!(
-        "Measured with `make bench`: PostgreSQL {}, {} processors, medians of {} rounds.\n",
+        "Measured with `make bench`: PostgreSQL {}, {} processors.\n",
         version.split(' ').next().unwrap_or_default(),
         thread::available_parallelism()?,
-        server.rounds,
     ))
 }

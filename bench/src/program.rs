@@ -10,16 +10,33 @@ use anyhow::{Context, ensure};
 
 use crate::{topic::Topic, workload::new_id};
 
-/// What the guides print.
-pub(crate) const CONCURRENCY: usize = 16;
-
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Program {
-    ByHand,
     Rust,
-    RustWithBatches,
     Python,
     Node,
+    /// Rust with a hand-written inbox.
+    ByHand,
+    /// Rust, and one message in 100 fails once.
+    Failing,
+    /// Rust with a concurrency of 1.
+    Serial,
+}
+
+/// Each guide has a service with either handler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Handler {
+    Simple,
+    Bulk,
+}
+
+impl Handler {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Simple => "simple",
+            Self::Bulk => "bulk",
+        }
+    }
 }
 
 /// Builds the Python and Node packages, with the libraries of their examples.
@@ -32,32 +49,29 @@ pub(crate) fn build_packages() -> anyhow::Result<()> {
 }
 
 impl Program {
-    /// It reads the topic from its beginning, in a new consumer group.
+    /// The process reads the topic from its beginning, in a new consumer group.
     pub(crate) fn start(
         self,
-        concurrency: usize,
+        handler: Handler,
         topic: &Topic,
         database_url: &str,
     ) -> anyhow::Result<Running> {
         let rust = env::current_exe()?.with_file_name("service-of-the-bench");
         let examples = rust.with_file_name("../examples");
-        let number = &concurrency.to_string();
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
         match self {
-            Self::ByHand => command.arg(rust).args(["by-hand", number]),
-            Self::Rust if concurrency == CONCURRENCY => command.arg(rust),
-            Self::Rust => command.arg(rust).args(["single", number]),
-            Self::RustWithBatches => command.arg(rust).args(["batches", number]),
+            Self::Rust => command.arg(rust).arg(handler.name()),
+            Self::ByHand => command.arg(rust).args([handler.name(), "by-hand"]),
+            Self::Failing => command.arg(rust).args([handler.name(), "failing"]),
+            Self::Serial => command.arg(rust).args([handler.name(), "serial"]),
             Self::Python => {
-                let service = copy_guide("python/service.py", &examples.join("python"))?;
-                set_concurrency(&service, "concurrency=", concurrency)?;
-                command.arg(examples.join("python/bin/python")).arg(service)
+                let guide = copy_guide("python", handler, &examples.join("python"))?;
+                command.args([examples.join("python/bin/python"), guide.join("service.py")])
             }
             Self::Node => {
-                let service = copy_guide("node/service.mjs", &examples.join("typescript"))?;
-                set_concurrency(&service, "concurrency: ", concurrency)?;
-                command.arg("node").arg(service)
+                let guide = copy_guide("node", handler, &examples.join("typescript"))?;
+                command.arg("node").arg(guide.join("service.mjs"))
             }
         };
         command
@@ -69,22 +83,19 @@ impl Program {
     }
 }
 
-/// Copies a service and its handler, which the build script has saved, to their libraries. Returns the service's copy.
-fn copy_guide(service: &str, libraries: &Path) -> anyhow::Result<PathBuf> {
-    let folder = libraries.join("bench");
-    let copy = folder.join(service);
-    fs::create_dir_all(copy.with_file_name(""))?;
-    for file in [service, &service.replace("service", "handler")] {
-        fs::copy(Path::new(env!("OUT_DIR")).join(file), folder.join(file))?;
+/// Copies a guide's files, which the build script has saved, to their libraries. Returns the folder of the copies.
+fn copy_guide(language: &str, handler: Handler, libraries: &Path) -> anyhow::Result<PathBuf> {
+    let guide = match handler {
+        Handler::Simple => language.to_owned(),
+        Handler::Bulk => format!("{language}-bulk"),
+    };
+    let folder = libraries.join("bench").join(&guide);
+    fs::create_dir_all(&folder)?;
+    for file in fs::read_dir(Path::new(env!("OUT_DIR")).join(guide))? {
+        let file = file?;
+        fs::copy(file.path(), folder.join(file.file_name()))?;
     }
-    Ok(copy)
-}
-
-fn set_concurrency(service: &Path, option: &str, concurrency: usize) -> anyhow::Result<()> {
-    let [printed, wanted] = [CONCURRENCY, concurrency].map(|it| format!("{option}{it}"));
-    let code = fs::read_to_string(service)?;
-    ensure!(code.contains(&printed), "the guide lacks `{printed}`");
-    Ok(fs::write(service, code.replace(&printed, &wanted))?)
+    Ok(folder)
 }
 
 /// The process is killed when this is dropped.
@@ -95,12 +106,23 @@ impl Running {
         ensure!(self.0.try_wait()?.is_none(), "the service has ended");
         Ok(())
     }
+
+    /// Returns the largest resident size so far.
+    pub(crate) fn peak_megabytes(&self) -> anyhow::Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.0.id()))?;
+        let mut words = status.split_whitespace().skip_while(|it| *it != "VmHWM:");
+        Ok(words.nth(1).context("no peak memory")?.parse::<u64>()? / 1024)
+    }
+
+    pub(crate) fn kill(&mut self) {
+        // The process may have ended by itself.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        self.kill();
     }
 }

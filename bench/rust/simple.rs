@@ -1,0 +1,57 @@
+//! The variants of the guide's service with a transaction for each message.
+
+use anyhow::bail;
+use futures_util::{TryStreamExt, stream};
+use sequential_inbox_client::{Inbox, Message};
+use sqlx::{PgConnection, PgPool};
+use tokio_util::sync::CancellationToken;
+
+use super::{CONCURRENCY, POLL_SIZE, handler::reserve, main, read, receive};
+use crate::{by_hand, connect, fail_sometimes, with_workers};
+
+pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
+    variant.map_or_else(main, run_variant)
+}
+
+#[tokio::main]
+async fn run_variant(variant: &str) -> anyhow::Result<()> {
+    let pool = connect().await?;
+    let inbox = Inbox::new(pool.clone());
+    let orders = match variant {
+        "serial" => with_workers(inbox.consumer("orders", reserve, ()), 1),
+        "failing" => with_workers(inbox.consumer("orders", reserve_or_fail, ()), CONCURRENCY),
+        "by-hand" => {
+            return by_hand::receive(POLL_SIZE, read, async |it| process(&pool, it).await).await;
+        }
+        _ => bail!("unknown variant: {variant}"),
+    };
+    receive(&orders, &CancellationToken::new()).await
+}
+
+async fn reserve_or_fail(
+    db: &mut PgConnection,
+    message: &Message<'_>,
+    (): (),
+) -> anyhow::Result<()> {
+    reserve(db, message, ()).await?;
+    fail_sometimes(message)
+}
+
+async fn process(pool: &PgPool, groups: Vec<Vec<Message<'_>>>) -> anyhow::Result<()> {
+    stream::iter(groups.iter().map(Ok))
+        .try_for_each_concurrent(CONCURRENCY, |group| claim_and_handle(pool, group))
+        .await
+}
+
+async fn claim_and_handle(pool: &PgPool, group: &[Message<'_>]) -> anyhow::Result<()> {
+    const CLAIM: &str = "INSERT INTO seen VALUES ('orders', $1) ON CONFLICT DO NOTHING";
+    for message in group {
+        let mut transaction = pool.begin().await?;
+        let claim = sqlx::query(CLAIM).bind(&*message.id);
+        if claim.execute(&mut *transaction).await?.rows_affected() == 1 {
+            reserve(&mut transaction, message, ()).await?;
+        }
+        transaction.commit().await?;
+    }
+    Ok(())
+}

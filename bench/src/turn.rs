@@ -1,0 +1,166 @@
+//! Runs one service of the guides for a while, behind a real Kafka broker and with the database a millisecond away.
+
+use std::{
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use anyhow::ensure;
+use throwaway_broker::kafka::{Kafka, SMALL_JVM};
+
+use crate::{
+    aged,
+    link::Link,
+    program::{self, Handler, Program, Running},
+    server::{Server, Session},
+    service::RATE,
+    topic::{PATIENCE, Topic},
+};
+
+/// Meanwhile the pool fills, and each connection plans its statements.
+const WARM_UP: Duration = Duration::from_secs(2);
+const RATE_SAMPLE: Duration = Duration::from_secs(10);
+/// In samples of a few seconds, the p95 varies by a factor of ten.
+const LATENCY_SAMPLE: Duration = Duration::from_secs(60);
+const MEMORY_SAMPLE: Duration = Duration::from_secs(20);
+
+const COMMITS: &str = "FROM reservation, pg_xact_commit_timestamp(xmin) AS committed WHERE committed BETWEEN $1 AND $2";
+/// From send to commit, in milliseconds.
+const P95: &str = "1000 * percentile_cont(0.95) WITHIN GROUP (
+    ORDER BY date_part('epoch', committed) - split_part(message_id, '/', 3)::float8)";
+
+/// Counts the effects that are doubled, out of order, or behind a missing one.
+const MISPLACED: &str = "
+    SELECT count(*) FROM (
+        SELECT message_id, row_number() OVER (PARTITION BY order_id ORDER BY number) AS place FROM reservation) AS r
+    WHERE split_part(message_id, '/', 2)::bigint <> place";
+
+const END_OTHER_SESSIONS: &str = "
+    SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
+    WHERE datname = current_database() AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
+
+/// What all turns share.
+pub(crate) struct Stage<'a> {
+    server: &'a Server,
+    link: Link,
+    pub(crate) broker: Kafka,
+}
+
+impl<'a> Stage<'a> {
+    pub(crate) fn new(server: &'a Server) -> anyhow::Result<Self> {
+        program::build_packages()?;
+        Ok(Self {
+            server,
+            link: Link::to(server.cluster.port())?,
+            // The optimizing compiler of a new JVM would take a core from the first turns.
+            broker: Kafka::start(&SMALL_JVM)?,
+        })
+    }
+
+    /// Starts a new process, and returns after its first commit.
+    pub(crate) fn begin(
+        &self,
+        program: Program,
+        handler: Handler,
+        database: &str,
+        topic: &Topic,
+    ) -> anyhow::Result<Turn> {
+        let mut session = self.server.connect_to(database)?;
+        session.execute("TRUNCATE reservation, sequenced_message, sequence_instance CASCADE")?;
+        aged::forget_rounds(&mut session)?;
+        let url = format!(
+            "postgres://postgres@127.0.0.1:{}/{database}",
+            self.link.port
+        );
+        let mut service = program.start(handler, topic, &url)?;
+        wait_until(|| {
+            service.ensure_alive()?;
+            session.value("SELECT EXISTS (SELECT FROM reservation)")
+        })?;
+        Ok(Turn {
+            session,
+            service,
+            should_fail: program == Program::Failing,
+            is_quick: self.server.is_quick,
+        })
+    }
+}
+
+/// A running service. Each measurement ends it, and verifies its effects.
+pub(crate) struct Turn {
+    session: Session,
+    service: Running,
+    should_fail: bool,
+    is_quick: bool,
+}
+
+impl Turn {
+    /// Returns the messages a second, in a backlog of this size.
+    pub(crate) fn rate(mut self, backlog: usize) -> anyhow::Result<f64> {
+        let (begin, length) = (SystemTime::now() + WARM_UP, self.length(RATE_SAMPLE));
+        thread::sleep(WARM_UP + length);
+        self.end()?;
+        let effects = self.session.number("SELECT count(*) FROM reservation")?;
+        ensure!(effects < backlog as i64, "the backlog is too small");
+        Ok(self.aggregate("count(*)", begin, length)? / length.as_secs_f64())
+    }
+
+    /// Returns the p95 at [`RATE`], or `None` if the service falls behind.
+    pub(crate) fn p95(mut self, topic: &mut Topic) -> anyhow::Result<Option<f64>> {
+        let (begin, length) = (SystemTime::now() + WARM_UP, self.length(LATENCY_SAMPLE));
+        topic.send_until(begin + length)?;
+        self.end()?;
+        let rate = self.aggregate("count(*)", begin, length)? / length.as_secs_f64();
+        let keeps_up = rate >= 0.98 * RATE as f64;
+        keeps_up
+            .then(|| self.aggregate(P95, begin, length))
+            .transpose()
+    }
+
+    pub(crate) fn peak_megabytes(mut self) -> anyhow::Result<u64> {
+        thread::sleep(self.length(MEMORY_SAMPLE));
+        let peak = self.service.peak_megabytes();
+        self.end()?;
+        peak
+    }
+
+    fn length(&self, sample: Duration) -> Duration {
+        if self.is_quick { sample / 10 } else { sample }
+    }
+
+    fn end(&mut self) -> anyhow::Result<()> {
+        self.service.ensure_alive()?;
+        self.service.kill();
+        let session = &mut self.session;
+        wait_until(|| Ok(session.number(END_OTHER_SESSIONS)? == 0))?;
+        ensure!(session.number(MISPLACED)? == 0, "an effect is misplaced");
+        let stored = session.number("SELECT count(*) FROM sequenced_message")?;
+        ensure!(
+            stored == 0 || self.should_fail,
+            "a healthy message has failed"
+        );
+        Ok(())
+    }
+
+    /// Evaluates an aggregate over the effects of a sample.
+    fn aggregate(
+        &self,
+        aggregate: &str,
+        begin: SystemTime,
+        length: Duration,
+    ) -> anyhow::Result<f64> {
+        let Session { runtime, client } = &self.session;
+        let sql = format!("SELECT ({aggregate})::float8 {COMMITS}");
+        let row = runtime.block_on(client.query_one(&sql, &[&begin, &(begin + length)]))?;
+        Ok(row.get(0))
+    }
+}
+
+fn wait_until(mut is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    while !is_done()? {
+        ensure!(Instant::now() < deadline, "the service is stuck");
+        thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
