@@ -11,7 +11,7 @@ import re
 from contextlib import suppress
 from threading import Event
 
-import nats
+from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.js import JetStreamContext
 from nats.js.api import AckPolicy, ConsumerConfig
@@ -20,19 +20,26 @@ from psycopg_pool import ConnectionPool
 from sequential_inbox import Consumer, Message, stop_on_signal
 
 log = logging.getLogger(__name__)
+parse_headers = Client._parse_header_lines  # private: a version without it fails here, and not in silence
+
+
+class LosslessClient(Client):
+    """nats-py replaces a header's bytes that are not UTF-8, so different ids would pass for duplicates."""
+
+    @staticmethod
+    def _parse_header_lines(raw: bytes) -> dict[str, str]:
+        headers = parse_headers(raw.decode("latin-1").encode())  # one character for each byte
+        return {name: it.encode("latin-1").decode(errors="surrogateescape") for name, it in headers.items()}
 
 
 def to_message(delivery: Msg) -> Message:
     """Never raises: the inbox keeps a message without a usable id or position as a dead letter."""
-    headers = delivery.headers or {}
+    headers = {name: it.encode(errors="surrogateescape") for name, it in (delivery.headers or {}).items()}
     header = headers.get
-    # nats-py replaces bytes that are not UTF-8, so different ids would pass for duplicates.
-    if "\N{REPLACEMENT CHARACTER}" in header("Event-Id", "") + header("Event-Key", ""):
-        return Message(None, None, delivery.data, headers=headers | {"nats_sequence": str(delivery.metadata.sequence.stream)})
-    digits = header("Event-Position", "")
-    position = int(digits) if re.fullmatch("[0-9]{1,18}", digits) else None
+    digits = header("Event-Position", b"")
+    position = int(digits) if re.fullmatch(b"[0-9]{1,18}", digits) else None
     key, kind = header("Event-Key"), header("Event-Type")
-    return Message(header("Event-Id"), key, delivery.data, type=kind, position=position, headers=delivery.headers)
+    return Message(header("Event-Id"), key, delivery.data, type=kind, position=position, headers=headers or None)
 
 
 async def deliver(delivery: Msg, consumer: Consumer, stop: Event) -> None:
@@ -63,7 +70,8 @@ def book(db: Connection, message: Message) -> None:
 
 
 async def main(consumer: Consumer) -> None:
-    async with await nats.connect(os.environ["NATS_URL"], max_reconnect_attempts=-1) as broker:
+    async with LosslessClient() as broker:
+        await broker.connect(os.environ["NATS_URL"], max_reconnect_attempts=-1)
         js, stop = broker.jetstream(), stop_on_signal()
         await js.add_stream(name="events", subjects=["events.>"])
         try:

@@ -107,9 +107,10 @@ fn the_jetstream_service_keeps_different_ids_apart() {
     for it in headers {
         nats.publish_bytes("events.billing", it, b"{}");
     }
-    expect_ledger(&database, &["first", "second"]);
-    let dead_letters = "SELECT count(*) FROM inbox.inbox_dead_letters";
-    assert_eq!(database.value::<i64>(dead_letters), 3);
+    let ids = [r"\x61fe", r"\x61ff", "binary key", "first", "second"];
+    expect_ledger(&database, &ids);
+    let context = "SELECT context FROM ledger WHERE message_id = 'binary key'";
+    assert_eq!(database.value::<String>(context), r"\xff");
 }
 
 struct Webhook {
