@@ -127,11 +127,11 @@ impl<P: Pool> Inbox<P> {
                 permits: Arc::clone(&self.permits),
                 ..Policy::new(name)
             },
+            activities: Activities::new(handler.as_bulk().is_some()),
             handler,
             runner: Runner::sparing_lists().into(),
             size: BatchSize::for_reader(1).into(),
             concurrency: 1,
-            activities: Activities::default(),
         }
     }
 }

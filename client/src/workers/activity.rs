@@ -13,16 +13,26 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    backpressure::{Backpressure, MESSAGES_PER_WAIT, WAIT_PER_MESSAGE},
+    backpressure::{Backpressure, LONGEST_WAIT, MESSAGES_PER_WAIT, WAIT_PER_MESSAGE},
     poll_wait::PollWait,
 };
 use crate::{lock::lock, processing::handler::StartTimes};
 
 /// The running calls of `work`, for one consumer and its clones.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Activities(Arc<Mutex<Vec<Arc<Activity>>>>);
+pub(crate) struct Activities {
+    all: Arc<Mutex<Vec<Arc<Activity>>>>,
+    is_bulk: bool,
+}
 
 impl Activities {
+    pub(crate) fn new(is_bulk: bool) -> Self {
+        Self {
+            all: Arc::default(),
+            is_bulk,
+        }
+    }
+
     /// `workers` is `None` for a call that ends by itself, and so is no sign of life.
     pub(crate) fn register(
         &self,
@@ -39,16 +49,16 @@ impl Activities {
             has_poll_result: false.into(),
             finished_at: Mutex::default(),
         });
-        lock(&self.0).push(Arc::clone(&activity));
+        lock(&self.all).push(Arc::clone(&activity));
         Registered(self.clone(), activity)
     }
 
     pub(crate) fn wake(&self) {
-        lock(&self.0).iter().for_each(|it| it.poll_wait.end());
+        lock(&self.all).iter().for_each(|it| it.poll_wait.end());
     }
 
     pub(crate) fn are_alive(&self) -> bool {
-        let all = lock(&self.0);
+        let all = lock(&self.all);
         let mut answers = all.iter().filter_map(|it| it.is_alive()).peekable();
         answers.peek().is_some() && answers.all(|is_alive| is_alive)
     }
@@ -56,13 +66,19 @@ impl Activities {
     /// Runs after the broker's loop has passed messages. Wakes workers from a long wait, and lets busy ones catch up
     /// with the `not_taken` messages, which may have been stored.
     pub(crate) async fn after_delivery(&self, not_taken: usize) {
-        lock(&self.0)
+        lock(&self.all)
             .iter()
             .for_each(|it| it.poll_wait.end_if_long());
-        let is_draining = |it: &&Arc<Activity>| {
-            not_taken > 0 && it.is_busy() && it.has_finished_within(WAIT_PER_MESSAGE)
+        // A list takes longer than a message, but then finishes hundreds at once.
+        let longest_gap = if self.is_bulk {
+            LONGEST_WAIT
+        } else {
+            WAIT_PER_MESSAGE
         };
-        let draining = lock(&self.0).iter().find(is_draining).cloned();
+        let is_draining = |it: &&Arc<Activity>| {
+            not_taken > 0 && it.is_busy() && it.has_finished_within(longest_gap)
+        };
+        let draining = lock(&self.all).iter().find(is_draining).cloned();
         if let Some(activity) = draining {
             activity
                 .backpressure
@@ -94,7 +110,7 @@ impl Deref for Registered {
 
 impl Drop for Registered {
     fn drop(&mut self) {
-        lock(&self.0.0).retain(|it| !Arc::ptr_eq(it, &self.1));
+        lock(&self.0.all).retain(|it| !Arc::ptr_eq(it, &self.1));
         self.polled(false);
     }
 }

@@ -13,7 +13,7 @@ const CREDITS_PER_MESSAGE: usize = 2;
 /// How long the reader waits for one message, and for a whole batch. Workers that have finished
 /// nothing for `WAIT_PER_MESSAGE` are slow for another reason than the reader.
 pub(super) const WAIT_PER_MESSAGE: Duration = Duration::from_millis(100);
-const LONGEST_WAIT: Duration = Duration::from_secs(1);
+pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// The most messages for which one wait is not cut short by `LONGEST_WAIT`.
 pub(super) const MESSAGES_PER_WAIT: usize =

@@ -13,6 +13,7 @@ export class Backpressure {
   readonly #isBusy: () => boolean;
   readonly #maxCredits: number;
   readonly #messagesPerWait: number;
+  readonly #longestGapMs: number;
   readonly #changed = new Bell();
   #credits = 0;
   #finishedAt = -Infinity;
@@ -22,6 +23,8 @@ export class Backpressure {
     this.#maxCredits = Math.max(100, CREDITS_PER_MESSAGE * batchSize);
     // Concurrent tasks and lists store so fast that one wait for a whole call would let them outrun the workers (W42).
     this.#messagesPerWait = concurrency > 1 || isBulk ? MAX_WAIT_MS / WAIT_MS : Infinity;
+    // A list takes longer than a message, but then finishes hundreds at once.
+    this.#longestGapMs = isBulk ? MAX_WAIT_MS : WAIT_MS;
   }
 
   /** The workers call it when they have finished messages, and with 0 when they may have become idle. */
@@ -36,7 +39,7 @@ export class Backpressure {
   }
 
   async #wait(notTaken: number): Promise<void> {
-    if (now() - this.#finishedAt > WAIT_MS) return; // waiting does not help slow handlers
+    if (now() - this.#finishedAt > this.#longestGapMs) return; // waiting does not help slow handlers
     const end = now() + Math.min(notTaken * WAIT_MS, MAX_WAIT_MS);
     for (let owed = notTaken * CREDITS_PER_MESSAGE; this.#isBusy(); await this.#changed.wait(end - now())) {
       const paid = Math.min(owed, this.#credits);

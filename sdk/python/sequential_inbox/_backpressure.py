@@ -41,8 +41,9 @@ class Backpressure:
             self.credits -= spent
             return spent
 
-    async def yield_to_workers(self, stored: int) -> None:
-        if time.monotonic() > self.finished_at + SECONDS_EACH:  # slow handlers gain nothing from it
+    async def yield_to_workers(self, stored: int, is_bulk: bool) -> None:
+        longest_gap = SECONDS_IN_ALL if is_bulk else SECONDS_EACH  # a list takes longer, but finishes hundreds at once
+        if time.monotonic() > self.finished_at + longest_gap:  # slow handlers gain nothing from it
             return
         owed, end = PRICE * stored, time.monotonic() + min(SECONDS_EACH * stored, SECONDS_IN_ALL)
         self.readers.add(wake := self.style.event())

@@ -58,7 +58,7 @@ class AnyStyle(Processor[Handler]):
             # One wait is limited, and concurrent tasks or lists can store more than the workers drain in that time (W42).
             step = MESSAGES_PER_WAIT if self.concurrency > 1 or self._is_bulk() else stored
             for left in range(stored, 0, -step):
-                await self._backpressure.yield_to_workers(min(left, step))
+                await self._backpressure.yield_to_workers(min(left, step), self._is_bulk())
 
     async def _put(self, message: Message, within: object) -> None:
         await self._store(message, within)

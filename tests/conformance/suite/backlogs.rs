@@ -115,11 +115,14 @@ pub fn many_contexts(example: Example) {
     topic.expect_all();
 }
 
-/// The reader runs as fast as it can, and each failure sends the later messages of its context to the workers.
+/// The reader runs as fast as it can, and each failure sends the later messages of its context to the workers. Their
+/// lists take half a second, whereas a transaction that only stores messages is fast.
 pub fn few_contexts(example: Example) {
-    const BACKLOG: i64 = 20_000;
-    let topic = &mut Topic::new(example, 7);
-    for offset in (0..BACKLOG).step_by(1000) {
+    const BACKLOG: i64 = 10_000;
+    let topic = &mut Topic::new(example, 3);
+    topic.run.slow_down_transactions(0.5);
+    // The first three failures block all contexts.
+    for offset in (0..BACKLOG).step_by(1000).chain([1, 2]) {
         topic
             .run
             .plan_always(&topic.message(offset), "first_attempt");
@@ -128,11 +131,13 @@ pub fn few_contexts(example: Example) {
     while topic.delivered < BACKLOG {
         topic.deliver(BACKLOG);
         most_stored = most_stored.max(topic.stored());
-        topic.run.skip_backoff();
+        if topic.delivered > 2 * POLL {
+            topic.run.skip_backoff();
+        }
     }
     println!("at most {most_stored} messages were stored");
     assert!(
-        most_stored < BACKLOG / 4,
+        most_stored < BACKLOG / 2,
         "the reader has outrun the workers"
     );
     topic.expect_all();
