@@ -170,7 +170,7 @@ fn g13_an_upgrade_lets_go_instead_of_deadlocking() {
     }
 }
 
-/// Its time would grow with the backlog, and consumers wait meanwhile. It reads each instance once, for a new index.
+/// Its time would grow with the backlog, and consumers wait meanwhile.
 #[test]
 fn g13_an_upgrade_from_the_latest_release_reads_no_stored_message() {
     for release in latest() {
@@ -182,7 +182,7 @@ fn g13_an_upgrade_from_the_latest_release_reads_no_stored_message() {
                     WHERE relname IN ('sequenced_message', 'sequential_inbox_idempotence')";
         assert_eq!(upgrader.value::<i64>(read, &[]), 0);
         let scans = "SELECT seq_scan + idx_scan FROM pg_stat_xact_user_tables WHERE relname = 'sequence_instance'";
-        assert_eq!(upgrader.value::<i64>(scans, &[]), 1);
+        assert_eq!(upgrader.value::<i64>(scans, &[]), 0);
         upgrader.commit();
     }
 }
