@@ -75,7 +75,16 @@ expect f postgres "SELECT inbox_claim('billing', 'evt-7')"
 expect t postgres "SELECT preloaded FROM inbox_settings"
 echo "created and used: $version"
 
-# An older version keeps its claims when it is upgraded.
+# restore VERSION FROM TO: copies a database of an older version through a dump, as docs/administration.md says.
+restore() {
+    sql postgres "CREATE DATABASE $3"
+    as_postgres pg_dump --host="$cluster" "$2" |
+        sed "1,/^COPY /s/^CREATE EXTENSION IF NOT EXISTS $extension WITH/& VERSION '$1'/" |
+        as_postgres psql --host="$cluster" --no-psqlrc --single-transaction --set=ON_ERROR_STOP=1 \
+            --dbname="$3" --file=- >/dev/null
+}
+
+# An older version keeps its claims when it is upgraded, in place or from a dump.
 older=$(sql postgres "SELECT version FROM pg_available_extension_versions
     WHERE name = '$extension' AND version NOT IN ('$version', 'unpackaged') ORDER BY 1")
 for old in ${older:?the package has no older version}; do
@@ -87,10 +96,13 @@ for old in ${older:?the package has no older version}; do
     0.[12].0) sql "$database" "INSERT INTO inbox_claim_0 (consumer, message_id) VALUES ('billing', 'evt-7')" ;;
     *) expect t "$database" "SELECT inbox_claim('billing', 'evt-7')" ;;
     esac
-    sql "$database" "ALTER EXTENSION $extension UPDATE"
-    expect "$version" "$database" "SELECT extversion FROM pg_extension WHERE extname = '$extension'"
-    expect f "$database" "SELECT inbox_claim('billing', 'evt-7')"
-    echo "upgraded: $old -> $version"
+    restore "$old" "$database" "${database}_restored"
+    for upgraded in "$database" "${database}_restored"; do
+        sql "$upgraded" "ALTER EXTENSION $extension UPDATE"
+        expect "$version" "$upgraded" "SELECT extversion FROM pg_extension WHERE extname = '$extension'"
+        expect f "$upgraded" "SELECT inbox_claim('billing', 'evt-7')"
+    done
+    echo "upgraded, also from a dump: $old -> $version"
 done
 
 # dpkg replaces files and never writes into them. So a running server keeps the library that it has loaded.
