@@ -17,7 +17,7 @@ const POLL_SIZE: usize = 100;
 const CONCURRENCY: usize = 16;
 
 fn read<'a>(record: &'a BorrowedMessage<'_>) -> Message<'a> {
-    let all = record.headers().into_iter().flat_map(Headers::iter); // of two with one name, the last counts
+    let all = record.headers().into_iter().flat_map(|it| it.iter()); // of two with one name, the last counts
     let mut headers: serde_json::Value = all.map(|it| (it.key, it.value.map(Message::text_of))).collect();
     headers["kafka_record"] = format!("{}-{}@{}", record.topic(), record.partition(), record.offset()).into();
     let id = headers["id"].as_str().unwrap_or_default().to_owned(); // without one, a dead letter
