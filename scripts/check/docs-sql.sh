@@ -31,8 +31,13 @@ roles=("$database"_{owner,administrator,operator,consumer,monitor})
 
 clean_up() {
     rm -rf "$scratch"
-    on_database postgres --command="DROP DATABASE IF EXISTS $database WITH (FORCE)" \
-        --command="DROP DATABASE IF EXISTS ${database}_template" "${roles[@]/#/--command=DROP ROLE IF EXISTS }" 2>/dev/null
+    on_database postgres --file=- "${roles[@]/#/--command=DROP ROLE }" <<SQL
+SET client_min_messages = warning;
+DROP DATABASE IF EXISTS $database WITH (FORCE);
+DROP DATABASE IF EXISTS ${database}_template;
+-- From PostgreSQL 16 on, the memberships that a role has granted keep it from being dropped.
+DROP OWNED BY ${database}_administrator;
+SQL
 }
 trap clean_up EXIT
 
