@@ -2,7 +2,7 @@
 //! database, and prints the outcomes of 30 messages. In a second run, all of them are duplicates.
 //!
 //! ```text
-//! cargo run --package sequential-inbox --example poll --features deadpool -- "host=localhost dbname=shop"
+//! cargo run --package sequential-inbox --example poll -- "host=localhost dbname=shop"
 //! ```
 
 use std::{env, time::Duration};
