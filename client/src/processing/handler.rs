@@ -131,7 +131,7 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
         .unwrap_or("unknown reason")
 }
 
-/// The start time of each handler that the workers are running.
+/// The start time of each handler, or of each share of a poll, that the workers are running.
 #[derive(Debug, Default)]
 pub(crate) struct StartTimes(Mutex<Vec<Instant>>);
 
@@ -142,7 +142,7 @@ impl StartTimes {
         StartTime(self, now)
     }
 
-    /// Returns how many handlers have run for at least so long.
+    /// Returns how many have run for at least so long.
     pub(crate) fn count(&self, duration: Duration) -> usize {
         lock(&self.0)
             .iter()

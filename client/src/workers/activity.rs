@@ -43,6 +43,7 @@ impl Activities {
         let activity = Arc::new(Activity {
             poll_wait: PollWait::default(),
             start_times: StartTimes::default(),
+            shares: StartTimes::default(),
             backpressure: Backpressure::new(batch_size),
             workers,
             lease,
@@ -119,7 +120,10 @@ impl Drop for Registered {
 #[derive(Debug)]
 pub(crate) struct Activity {
     pub(crate) poll_wait: PollWait,
+    /// The running handlers.
     pub(crate) start_times: StartTimes,
+    /// The shares that workers are processing. Their takes and commits often last longer than their handlers.
+    pub(crate) shares: StartTimes,
     backpressure: Backpressure,
     workers: Option<usize>,
     lease: Duration,
@@ -144,7 +148,7 @@ impl Activity {
     }
 
     fn is_busy(&self) -> bool {
-        self.has_poll_result.load(Relaxed) || self.start_times.count(Duration::ZERO) > 0
+        self.has_poll_result.load(Relaxed) || self.shares.count(Duration::ZERO) > 0
     }
 
     /// Workers that finish nothing may be waiting for the connections or the thread of overdue handlers.

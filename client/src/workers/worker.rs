@@ -155,6 +155,7 @@ impl<'r, 'm, D: Driver, G: Future<Output = Connected<'r, D>>> Worker<'r, 'm, D, 
     }
 
     async fn work_on_share(&mut self) -> Result<(), Error> {
+        let _busy = self.workers.activity.shares.add();
         let mut start = Instant::now();
         while self.goes_on(start) {
             let outcomes = self.processor.process_next(&mut self.jobs).await?;

@@ -119,25 +119,34 @@ pub fn many_contexts(example: Example) {
 /// lists take half a second, whereas a transaction that only stores messages is fast.
 pub fn few_contexts(example: Example) {
     const BACKLOG: i64 = 10_000;
+    const HEAD_START: i64 = 3000;
     let topic = &mut Topic::new(example, 3);
     topic.run.slow_down_transactions(0.5);
-    // The first three failures block all contexts.
-    for offset in (0..BACKLOG).step_by(1000).chain([1, 2]) {
+    // The first three failures block all contexts. The later ones spare the third context, because nothing holds the
+    // reader back while every context waits for a retry.
+    let later = (500..BACKLOG).step_by(700).filter(|it| it % 3 != 2);
+    for offset in (0..3).chain(later) {
         topic
             .run
             .plan_always(&topic.message(offset), "first_attempt");
     }
+    // Backpressure begins when the workers have finished a list. Until then, only the machine's speed limits the reader,
+    // so the test gives it a fixed head start.
+    while topic.delivered < HEAD_START {
+        topic.deliver(HEAD_START);
+    }
+    topic.run.skip_backoff();
+    work::until(&mut topic.run, "EXISTS (SELECT FROM effect)");
+
     let mut most_stored = 0;
     while topic.delivered < BACKLOG {
         topic.deliver(BACKLOG);
         most_stored = most_stored.max(topic.stored());
-        if topic.delivered > 2 * POLL {
-            topic.run.skip_backoff();
-        }
+        topic.run.skip_backoff();
     }
     println!("at most {most_stored} messages were stored");
     assert!(
-        most_stored < BACKLOG / 2,
+        most_stored <= HEAD_START + POLL,
         "the reader has outrun the workers"
     );
     topic.expect_all();
