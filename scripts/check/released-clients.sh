@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.11.0
-commit=15fa2525bbc6270261642f3dfe06d7ad83c8d6de
+version=0.12.0
+commit=551532ec8eb94f083e4fbdb7f2074792d9d9fba0
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade
