@@ -68,10 +68,10 @@ pub(super) async fn record<D: Driver>(
 ) -> Result<Option<Outcome>, Error> {
     let (policy, retries) = (&consumer.policy, failure.retries(&consumer.policy));
     let call = calls::fail_attempt(&policy.name, delivery, &failure.text, retries);
-    let mut result = store(policy, connection, call).await;
+    let mut result = store(policy, &consumer.shared, connection, call).await;
     if let Some(text) = result.as_ref().err().and_then(|it| failure.text_after(it)) {
         let call = calls::fail_attempt(&policy.name, delivery, &text, retries);
-        result = store(policy, connection, call).await;
+        result = store(policy, &consumer.shared, connection, call).await;
     }
     Ok(match result.map_err(|it| consumer.classify(it))? {
         (Recorded::Retry, _) => None,

@@ -44,8 +44,13 @@ async fn drain_one<D: Driver>(
     let consumer = run.consumer;
     let mut conflicts = Conflicts::new();
     loop {
-        let mut transaction =
-            Transaction::begin_for_handler(&consumer.policy, run.connection, Vec::new()).await?;
+        let mut transaction = Transaction::begin_for_handler(
+            &consumer.policy,
+            &consumer.shared,
+            run.connection,
+            Vec::new(),
+        )
+        .await?;
         let (message, outcome) =
             match claims::take_next(consumer, &mut transaction, Some(instance)).await {
                 Ok(Some(next)) => next,

@@ -20,7 +20,7 @@ pub(super) async fn store_all<D: Driver>(
     connection: &mut D,
     messages: &[Message<'_>],
 ) -> Result<Vec<bool>, Error> {
-    let policy = &consumer.policy;
+    let Settings { policy, shared, .. } = consumer;
     let deliveries = Vec::from_iter(
         messages
             .iter()
@@ -30,14 +30,15 @@ pub(super) async fn store_all<D: Driver>(
     let mut parts: Vec<_> = batch.chunks(BATCH_LIMIT).rev().collect();
     let mut are_new = Vec::with_capacity(batch.len());
     while let Some(part) = parts.pop() {
-        match store(policy, connection, put_all(&policy.name, part)).await {
+        match store(policy, shared, connection, put_all(&policy.name, part)).await {
             Ok(results) => are_new.extend(results),
             Err(error) if consumer.mode != Mode::Protocol || !may_be_invalid(&error) => {
                 return Err(consumer.classify(error));
             }
             Err(error) if part.len() == 1 => {
                 are_new.push(
-                    keep_invalid(policy, connection, part[0], &error).await? != Outcome::NotTaken,
+                    keep_invalid(policy, shared, connection, part[0], &error).await?
+                        != Outcome::NotTaken,
                 );
             }
             Err(_) => parts.extend(part.chunks(part.len().div_ceil(2)).rev()),

@@ -139,8 +139,13 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
     async fn transact(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
         let consumer = self.consumer;
         self.handler.culprit = None;
-        let mut transaction =
-            Transaction::begin_for_handler(&consumer.policy, self.connection, Vec::new()).await?;
+        let mut transaction = Transaction::begin_for_handler(
+            &consumer.policy,
+            &consumer.shared,
+            self.connection,
+            Vec::new(),
+        )
+        .await?;
         let outcomes = take(consumer, self.mode, &mut transaction, part).await?;
         self.session.clone_from(&transaction.session);
         let taken = part
@@ -238,7 +243,7 @@ pub(super) async fn record<D: Driver>(
     }
     Ok(
         match failure
-            .record(&consumer.policy, connection, delivery)
+            .record(&consumer.policy, &consumer.shared, connection, delivery)
             .await?
         {
             Recorded::Retry => None,

@@ -45,6 +45,7 @@ pub(super) async fn sweep<D: Driver>(
     let (
         Settings {
             policy,
+            shared,
             leases,
             stop,
             ..
@@ -55,7 +56,7 @@ pub(super) async fn sweep<D: Driver>(
     leases.give_back(policy, run.connection).await?;
     while left > 0 && !stop.is_cancelled() {
         let share = leases
-            .poll(policy, run.connection, size.min(left), scope, stop)
+            .poll(policy, shared, run.connection, size.min(left), scope, stop)
             .await?;
         activity.inspect(|it| it.polled(!share.jobs.is_empty()));
         if share.jobs.is_empty() || stop.is_cancelled() {

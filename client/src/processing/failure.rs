@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::error::Elapsed;
 
-use super::{outcome::Outcome, policy::Policy, transaction::store};
+use super::{outcome::Outcome, policy::Policy, shared::Shared, transaction::store};
 use crate::{
     driver::Driver,
     error::{Error, HandlerError, with_causes},
@@ -97,21 +97,27 @@ impl Failure {
     pub(crate) async fn record<D: Driver>(
         &self,
         policy: &Policy,
+        shared: &Shared,
         connection: &mut D,
         delivery: &Delivery<'_, '_>,
     ) -> Result<Outcome, Error> {
-        let mut result = self.send(policy, connection, delivery, &self.text).await;
+        let mut result = self
+            .send(policy, shared, connection, delivery, &self.text)
+            .await;
         let whole = result
             .as_ref()
             .is_err_and(|it| delivery.is_missed(it))
             .then(|| delivery.whole());
         if let Some(whole) = &whole {
-            result = self.send(policy, connection, whole, &self.text).await;
+            result = self
+                .send(policy, shared, connection, whole, &self.text)
+                .await;
         }
         if let Some(text) = result.as_ref().err().and_then(|it| self.text_after(it)) {
             result = self
                 .send(
                     policy,
+                    shared,
                     connection,
                     whole.as_ref().unwrap_or(delivery),
                     &text,
@@ -133,6 +139,7 @@ impl Failure {
     async fn send<D: Driver>(
         &self,
         policy: &Policy,
+        shared: &Shared,
         connection: &mut D,
         delivery: &Delivery<'_, '_>,
         text: &str,
@@ -150,7 +157,7 @@ impl Failure {
                 record_failure_of(name, delivery, text, sqlstate, self.retries(policy))
             }
         };
-        store(policy, connection, call).await
+        store(policy, shared, connection, call).await
     }
 }
 

@@ -7,6 +7,7 @@ use super::{
     failure::{Failure, may_be_invalid},
     outcome::Outcome,
     policy::Policy,
+    shared::Shared,
     telemetry::log_failure,
     transaction::store,
 };
@@ -25,13 +26,14 @@ const MOST_READ_ONLY_REPEATS: u32 = 4;
 /// `inbox_put` deduplicates, so the call can be repeated if the pool's connection is dead, silent or demoted.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
     policy: &Policy,
+    shared: &Shared,
     slot: &mut Slot<'r, D, G>,
     delivery: &Delivery<'_, '_>,
 ) -> Result<(), Error> {
     let (start, mut failures, mut refusals) = (Instant::now(), 0, 0);
     loop {
         let result = match slot.get().await {
-            Ok(connection) => put_on(policy, connection, delivery).await,
+            Ok(connection) => put_on(policy, shared, connection, delivery).await,
             Err(error) if error.is_silent() => Err(error),
             Err(error) => return Err(error),
         };
@@ -51,13 +53,23 @@ pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
 
 async fn put_on<D: Driver>(
     policy: &Policy,
+    shared: &Shared,
     connection: &mut D,
     delivery: &Delivery<'_, '_>,
 ) -> Result<(), Error> {
-    match store(policy, connection, put_all(&policy.name, &[delivery])).await {
-        Err(error) if may_be_invalid(&error) => keep_invalid(policy, connection, delivery, &error)
-            .await
-            .map(drop),
+    match store(
+        policy,
+        shared,
+        connection,
+        put_all(&policy.name, &[delivery]),
+    )
+    .await
+    {
+        Err(error) if may_be_invalid(&error) => {
+            keep_invalid(policy, shared, connection, delivery, &error)
+                .await
+                .map(drop)
+        }
         result => result.map(drop),
     }
 }
@@ -65,6 +77,7 @@ async fn put_on<D: Driver>(
 /// Makes a dead letter of a message that `inbox_put` has refused, because no redelivery can help.
 pub(crate) async fn keep_invalid<D: Driver>(
     policy: &Policy,
+    shared: &Shared,
     connection: &mut D,
     delivery: &Delivery<'_, '_>,
     error: &Error,
@@ -73,7 +86,7 @@ pub(crate) async fn keep_invalid<D: Driver>(
         sqlstate: error.sqlstate().map(str::to_owned),
         ..Failure::new(&error.to_string())
     };
-    let result = failure.record(policy, connection, delivery).await;
+    let result = failure.record(policy, shared, connection, delivery).await;
     log_failure(policy, delivery, &failure, result.as_ref());
     result
 }

@@ -26,6 +26,7 @@ use crate::{
     processing::{
         job::{Alone, Job},
         policy::Policy,
+        shared::Shared,
     },
 };
 
@@ -89,6 +90,7 @@ impl Leases {
     pub(crate) async fn poll<D: Driver>(
         &self,
         policy: &Policy,
+        shared: &Shared,
         connection: &mut D,
         count: usize,
         scope: Scope<'_>,
@@ -104,7 +106,7 @@ impl Leases {
             }
         };
         while let Some(in_flight) = stop.run_until_cancelled(enter()).await {
-            let polled = self.lease(policy, connection, count, scope).await?;
+            let polled = self.lease(policy, shared, connection, count, scope).await?;
             let has_suspect = polled.iter().any(|it| it.is_alone);
             let jobs: Vec<_> = polled.into_iter().map(|it| self.job_of(it)).collect();
             if !has_suspect {
@@ -137,6 +139,7 @@ impl Leases {
     pub(crate) async fn lease<D: Driver>(
         &self,
         policy: &Policy,
+        shared: &Shared,
         connection: &mut D,
         count: usize,
         scope: Scope<'_>,
@@ -145,14 +148,14 @@ impl Leases {
         loop {
             let call = poll_call(policy, count, scope).with_settings(&[Setting::LocalCommit]);
             let result = if self.polls_in_one_statement {
-                policy
+                shared
                     .polls
                     .within(policy.lease, call.autocommit(connection))
                     .await
             } else {
                 let mut transaction = connection.begin(None).await?;
                 let running = call.run(D::handle(&mut transaction));
-                match policy.polls.within(policy.lease, running).await {
+                match shared.polls.within(policy.lease, running).await {
                     Ok(polled) => self.commit::<D>(transaction, polled).await,
                     failure => failure,
                 }

@@ -1,0 +1,21 @@
+//! The live state that a consumer shares with its clones and its workers.
+
+use std::sync::Arc;
+
+use super::{
+    patience::{Commits, Patience},
+    permits::Permits,
+    running::Running,
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    pub(crate) running: Running,
+    /// The deadline of polls.
+    pub(crate) polls: Patience,
+    /// The deadline of the calls that can wait for a handler's locks, such as a take.
+    pub(crate) calls: Patience,
+    /// The same for all consumers of an `Inbox`, like `permits`.
+    pub(crate) commits: Arc<Commits>,
+    pub(crate) permits: Arc<Permits>,
+}
