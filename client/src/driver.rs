@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use crate::error::Error;
 
 #[cfg(feature = "sqlx")]
-mod sqlx;
+pub(crate) mod sqlx;
 #[cfg(feature = "sync")]
 pub(crate) mod sync;
 #[cfg(feature = "tokio-postgres")]

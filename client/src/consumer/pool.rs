@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tracing::warn;
 
 use crate::{
     deadline::{DEADLINE, within},
     driver::Driver,
+    error::Error,
     processing::connection::Connected,
 };
 
@@ -44,23 +46,35 @@ pub trait Pool: Clone + Send + Sync + 'static {
 
 /// Takes a connection. The pool's test of an idle one could hang on a half-open socket, and so gets a deadline.
 /// Without an idle connection, only the pool's own timeout applies.
+///
+/// A connection that is inside somebody's forgotten transaction is closed, because nothing would commit on it (W1).
 pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Driver>> {
     Box::pin(async {
-        let limit = if pool.has_idle() {
-            DEADLINE
-        } else {
-            Duration::MAX
-        };
-        Ok(within(limit, pool.connect()).await? as _)
+        for _ in 0..=pool.capacity() {
+            let limit = if pool.has_idle() {
+                DEADLINE
+            } else {
+                Duration::MAX
+            };
+            let connection = within(limit, pool.connect()).await?;
+            if !connection.is_in_transaction() {
+                return Ok(connection as _);
+            }
+            warn!("a connection of the pool is inside a transaction, and is closed");
+            connection.close();
+        }
+        Err(Error::database(
+            "the pool's connections are inside a transaction",
+        ))
     })
 }
 
 #[cfg(feature = "sqlx")]
 mod for_sqlx {
-    use sqlx::{PgConnection, PgPool, Postgres, pool::PoolConnection};
+    use sqlx::{Connection, PgConnection, PgPool, Postgres, pool::PoolConnection};
 
     use super::{BoxFuture, Connected, Pool};
-    use crate::{error::Error, processing::connection::Pooled};
+    use crate::{driver::sqlx::probe, error::Error, processing::connection::Pooled};
 
     impl Pool for PgPool {
         type Driver = PgConnection;
@@ -85,6 +99,28 @@ mod for_sqlx {
 
         fn close(self: Box<Self>) {
             drop(self.detach());
+        }
+
+        fn is_in_transaction(&self) -> bool {
+            Connection::is_in_transaction(&**self)
+        }
+
+        fn probe(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+            Box::pin(probe(self))
+        }
+
+        /// Like the pool's own ping, this keeps the connection's slot while its last statement runs. If it were closed at
+        /// once, cancelled calls could fill the server with waiting sessions.
+        fn release_after_probe(mut self: Box<Self>) {
+            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+                runtime.spawn(async move {
+                    if self.probe().await.is_err() {
+                        Pooled::close(self);
+                    }
+                });
+            } else {
+                Pooled::close(self);
+            }
         }
     }
 }

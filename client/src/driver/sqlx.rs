@@ -82,8 +82,7 @@ impl Driver for PgConnection {
         transaction: &'t mut Self::Transaction<'_>,
         sql: String,
     ) -> BoxFuture<'t, Result<(), Error>> {
-        let running = sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut **transaction);
-        Box::pin(async { running.await.map(drop).map_err(Error::database) })
+        Box::pin(async move { run_with_echo(transaction, &sql, "inbox_check").await })
     }
 
     fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
@@ -127,6 +126,27 @@ impl Driver for PgConnection {
 
     /// sqlx cannot close a borrowed connection, but its pool only takes one back that has answered a ping.
     fn close(&mut self) {}
+}
+
+/// Runs statements, and fails unless the answer is theirs, which a last column with this name shows.
+///
+/// sqlx does not count the answer of a COPY. If one is dropped halfway, it reads every later answer one statement late,
+/// also that of the pool's ping, and would report a COMMIT as a success before the server has run it.
+async fn run_with_echo(connection: &mut PgConnection, sql: &str, name: &str) -> Result<(), Error> {
+    let query = sqlx::raw_sql(AssertSqlSafe(format!("{sql}; SELECT 1 AS {name}")));
+    let rows = query.fetch_all(connection).await.map_err(Error::database)?;
+    match rows.last() {
+        Some(row) if row.try_column(name).is_ok() => Ok(()),
+        _ => Err(Error::database("the handler has left a COPY unfinished")),
+    }
+}
+
+/// Fails unless the connection is outside a transaction, and reads its own answers.
+pub(crate) async fn probe(connection: &mut PgConnection) -> Result<(), Error> {
+    if connection.is_in_transaction() {
+        return Err(Error::database("the handler has left a savepoint open"));
+    }
+    run_with_echo(connection, "", "inbox_probe").await
 }
 
 /// Sends what sqlx has queued. If a handler has called `begin()` in an aborted transaction, that is a rollback to the

@@ -33,8 +33,12 @@ pub(crate) struct Session {
     pub(crate) is_committing: bool,
 }
 
-/// The SQLSTATE of a failed [`Session::assertion`].
-pub(crate) const ASSERTION_FAILED: &str = "22P02";
+const ENDED: &str = "the handler has ended its transaction";
+
+/// Returns whether this is the error of a [`Session::assertion`]. Bad data in an unfinished COPY has the same SQLSTATE.
+pub(crate) fn is_failed_assertion(error: &Error) -> bool {
+    error.sqlstate() == Some("22P02") && error.to_string().contains(ENDED)
+}
 
 impl Session {
     pub(crate) fn has_written(&self) -> bool {
@@ -46,7 +50,7 @@ impl Session {
         let id = self.transaction.as_deref().unwrap_or_default();
         format!(
             "SELECT (CASE WHEN pg_catalog.concat(pg_catalog.pg_current_xact_id_if_assigned()) <> '{id}'
-                 THEN 'the handler has ended its transaction' END)::boolean"
+                 THEN '{ENDED}' END)::boolean"
         )
     }
 

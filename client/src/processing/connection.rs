@@ -1,7 +1,9 @@
-//! Takes connections from a pool, and replaces those that have died, have fallen silent, or lead to a
-//! demoted primary.
+//! Takes connections from a pool, and replaces those that have died, have fallen silent, lead to a
+//! demoted primary, or were spoiled by a handler.
 
 use std::mem;
+
+use futures_util::future::BoxFuture;
 
 use crate::{
     deadline::{DEADLINE, within},
@@ -17,6 +19,20 @@ pub trait Pooled<D>: Send {
     /// Keeps the pool from handing it out again. It neither waits for the server nor cancels a
     /// statement, which could be a COMMIT (W40).
     fn close(self: Box<Self>);
+
+    /// Whether the driver would make a savepoint of the next transaction, whose commit commits nothing.
+    /// tokio-postgres always sends a real BEGIN and COMMIT.
+    fn is_in_transaction(&self) -> bool {
+        false
+    }
+
+    /// Fails if a handler that did not finish has left the connection unusable.
+    fn probe(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Runs [`probe`](Self::probe) in the background, before the pool can hand the connection out again.
+    fn release_after_probe(self: Box<Self>) {}
 }
 
 /// What the future `G` of a [`Slot`] returns.
@@ -29,6 +45,16 @@ pub(crate) struct Slot<'r, D, G> {
     /// The session whose transaction may still hold messages. If its connection is closed, the next
     /// one ends it.
     session: Session,
+    /// Whether a handler may have used the connection since the last [`checked`](Self::checked).
+    is_lent: bool,
+}
+
+impl<D, G> Drop for Slot<'_, D, G> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.current.take_if(|_| self.is_lent) {
+            connection.release_after_probe();
+        }
+    }
 }
 
 impl<'r, D, G> Slot<'r, D, G> {
@@ -37,6 +63,7 @@ impl<'r, D, G> Slot<'r, D, G> {
             connect,
             current: None,
             session: Session::default(),
+            is_lent: false,
         }
     }
 
@@ -51,7 +78,13 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
         Ok(self.get_with_session().await?.0)
     }
 
-    pub(crate) async fn get_with_session(&mut self) -> Result<(&mut D, &mut Session), Error> {
+    /// Returns the connection for a handler's transaction, whose result must go through [`checked`](Self::checked).
+    pub(crate) async fn lend(&mut self) -> Result<(&mut D, &mut Session), Error> {
+        self.is_lent = true;
+        self.get_with_session().await
+    }
+
+    async fn get_with_session(&mut self) -> Result<(&mut D, &mut Session), Error> {
         let connection = match self.current.take() {
             Some(connection) => connection,
             None => {
@@ -75,13 +108,30 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
         if error.needs_new_connection() {
             self.close();
         }
+        if let Some(connection) = self.current.as_mut().filter(|_| self.is_lent)
+            && within(DEADLINE, connection.probe()).await.is_err()
+        {
+            self.close();
+        }
     }
 
-    /// Runs [`check`](Self::check) on the error of a result, and returns the result.
-    pub(crate) async fn checked<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+    /// Returns the result of a transaction, after [`check`](Self::check) if it is an error. Every outcome passes
+    /// here, and counts only if the top-level transaction has ended (W5).
+    pub(crate) async fn checked<T>(&mut self, mut result: Result<T, Error>) -> Result<T, Error> {
+        if result.is_ok()
+            && self
+                .current
+                .as_ref()
+                .is_some_and(|it| it.is_in_transaction())
+        {
+            result = Err(Error::at_commit(
+                "a savepoint was left open, so nothing was committed",
+            ));
+        }
         if let Err(error) = &result {
             self.check(error).await;
         }
+        self.is_lent = false;
         result
     }
 

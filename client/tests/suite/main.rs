@@ -20,10 +20,16 @@ mod failures;
 mod key;
 #[allow(deprecated)]
 mod legacy;
+mod proxy;
 #[allow(deprecated)]
 mod round_trips;
 #[allow(deprecated)]
 mod setting;
+mod spoiled;
 mod telemetry;
 mod tenant;
 mod workers;
+
+mod slow {
+    mod interruptions;
+}

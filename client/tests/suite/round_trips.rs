@@ -1,73 +1,27 @@
 //! Over a network, the number of requests decides the throughput.
 
-use std::{
-    future::poll_fn,
-    mem,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use std::{future::poll_fn, time::Duration};
 
-use deadpool_postgres::{Manager, Pool};
-use inbox_test_support::{cluster, wait_for};
+use inbox_test_support::wait_for;
 use sequential_inbox_client::{
     Consumer, HandlerError, Inbox as Schema, Message,
     consumer::{self, Outcome},
 };
-use sqlx::{PgConnection, postgres::PgPoolOptions};
-use tokio::{
-    io::{self, AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
-    task::block_in_place,
-};
-use tokio_postgres::{AsyncMessage, Client, Config, NoTls, Transaction, error::SqlState};
+use sqlx::PgConnection;
+use tokio::task::block_in_place;
+use tokio_postgres::{AsyncMessage, NoTls, Transaction, error::SqlState};
 
 use crate::{
-    drivers::sqlx_options,
+    proxy::Proxy,
     setting::{Inbox, assert_stream, poisoned, stream, write_all},
 };
-
-/// Returns a session, and a function that returns the number of its requests since the last call.
-/// ROLLBACK does not count, because the client does not wait for it.
-async fn counted(inbox: &Inbox) -> (Client, impl Fn() -> usize) {
-    let server = TcpStream::connect((cluster().host(), cluster().port()))
-        .await
-        .unwrap();
-    server.set_nodelay(true).unwrap();
-    let (mut from_server, to_server) = server.into_split();
-    let (responses, mut to_client) = io::duplex(1 << 16);
-    let requests = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&requests);
-    tokio::spawn(async move {
-        let mut is_rollback = false;
-        while let Ok(kind) = from_server.read_u8().await {
-            let length = from_server.read_u32().await?;
-            let mut body = vec![0; length as usize - 4];
-            from_server.read_exact(&mut body).await?;
-            counter.fetch_add(usize::from(kind == b'Z' && !is_rollback), SeqCst);
-            is_rollback = body == b"ROLLBACK\0";
-            to_client
-                .write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())
-                .await?;
-        }
-        io::Result::Ok(())
-    });
-    let config: Config = inbox.database().dsn().parse().unwrap();
-    let (client, connection) = config
-        .connect_raw(io::join(responses, to_server), NoTls)
-        .await
-        .unwrap();
-    tokio::spawn(connection);
-    (client, move || requests.swap(0, SeqCst))
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_batch_needs_one_round_trip_for_the_inbox() {
     for consumer in [Consumer::new, Consumer::sequence, Consumer::plain].map(|new| new("stream")) {
         let inbox = Inbox::with_stream();
-        let (mut client, requests) = counted(&inbox).await;
+        let proxy = Proxy::start(&inbox).await;
+        let (mut client, requests) = (proxy.connect().await, || proxy.traffic().requests);
         let messages = stream(402, 1000);
         // The first message of a type also checks its sequence.
         _ = consumer
@@ -106,7 +60,8 @@ async fn a_batch_needs_one_round_trip_for_the_inbox() {
 async fn a_backlog_is_swept_or_drained_in_batches() {
     for is_redelivered in [false, true] {
         let inbox = Inbox::with_stream();
-        let (mut client, requests) = counted(&inbox).await;
+        let proxy = Proxy::start(&inbox).await;
+        let (mut client, requests) = (proxy.connect().await, || proxy.traffic().requests);
         let (consumer, messages) = (Consumer::sequence("stream"), stream(300, 1));
         consumer
             .fail(&mut client, &messages[0], "no")
@@ -146,64 +101,25 @@ async fn the_content_of_a_stored_message_is_not_sent_back() {
         .await
         .unwrap();
 
-    let server = TcpStream::connect((cluster().host(), cluster().port()))
-        .await
-        .unwrap();
-    let (from_server, mut to_server) = server.into_split();
-    let (requests, mut from_client) = io::duplex(1 << 16);
-    let sent = tokio::spawn(async move { io::copy(&mut from_client, &mut to_server).await });
-    let config: Config = inbox.database().dsn().parse().unwrap();
-    let connecting = config.connect_raw(io::join(from_server, requests), NoTls);
-    let (mut client, connection) = connecting.await.unwrap();
-    tokio::spawn(connection);
-
+    let proxy = Proxy::start(&inbox).await;
+    let mut client = proxy.connect().await;
     let consumer = consumer.give_up_after(2);
     let sweep = consumer.sweep_batch(&mut client, |tx, it| poisoned(tx, it, &["003"], false));
     let swept = sweep.await.unwrap();
     assert_eq!((swept.processed, swept.failed), (3, 2));
-    drop(client);
-    let sent = sent.await.unwrap().unwrap();
-    assert!(sent < SIZE as u64, "{sent} bytes");
+    let sent = proxy.traffic().sent_bytes;
+    assert!(sent < SIZE, "{sent} bytes");
     assert_eq!(
         inbox.count(&format!("sequenced_message WHERE length(payload) = {SIZE}")),
         1
     );
 }
 
-/// Returns the port of a proxy, and how often a client has spoken after the server.
-async fn counting_proxy() -> (u16, Arc<AtomicUsize>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (port, trips) = (
-        listener.local_addr().unwrap().port(),
-        Arc::<AtomicUsize>::default(),
-    );
-    let counter = Arc::clone(&trips);
-    tokio::spawn(async move {
-        let mut client = listener.accept().await?.0;
-        let mut server = TcpStream::connect((cluster().host(), cluster().port())).await?;
-        let (mut request, mut answer, mut has_answered) = ([0; 8192], [0; 8192], true);
-        loop {
-            tokio::select! {
-                Ok(length @ 1..) = client.read(&mut request) => {
-                    counter.fetch_add(mem::take(&mut has_answered).into(), SeqCst);
-                    server.write_all(&request[..length]).await?;
-                }
-                Ok(length @ 1..) = server.read(&mut answer) => {
-                    has_answered = true;
-                    client.write_all(&answer[..length]).await?;
-                }
-                else => return io::Result::Ok(()),
-            }
-        }
-    });
-    (port, trips)
-}
-
 /// Returns the round trips of a message after the first one, with and without a timeout. It waits until the pool
 /// has its only connection back.
 async fn trips_of<P: consumer::Pool>(
     consumer: consumer::Consumer<P>,
-    trips: &AtomicUsize,
+    proxy: &Proxy<'_>,
     wait: impl AsyncFn(),
 ) -> [usize; 2] {
     let (hasty, mut counts) = (
@@ -219,7 +135,7 @@ async fn trips_of<P: consumer::Pool>(
             Outcome::Processed
         );
         wait().await;
-        counts.push(trips.swap(0, SeqCst));
+        counts.push(proxy.traffic().round_trips);
     }
     [counts[1], counts[3]]
 }
@@ -233,25 +149,13 @@ async fn process_needs_five_round_trips_with_tokio_postgres() {
     ) -> Result<(), HandlerError> {
         Ok(db.batch_execute("INSERT INTO ledger VALUES ('')").await?)
     }
-    let (inbox, (port, trips)) = (Inbox::with_stream(), counting_proxy().await);
-    let (direct, mut config) = (
-        inbox.database().dsn().parse::<Config>().unwrap(),
-        Config::new(),
-    );
-    config
-        .host("127.0.0.1")
-        .port(port)
-        .user(direct.get_user().unwrap())
-        .dbname(inbox.database().name());
-    let pool = Pool::builder(Manager::new(config, NoTls))
-        .max_size(1)
-        .build()
-        .unwrap();
-    let consumer = Schema::new(pool)
+    let inbox = Inbox::with_stream();
+    let proxy = Proxy::start(&inbox).await;
+    let consumer = Schema::new(proxy.deadpool())
         .schema("public")
         .consumer("stream", handler, ());
     assert_eq!(
-        trips_of(consumer, &trips, async || {}).await,
+        trips_of(consumer, &proxy, async || {}).await,
         [5; 2],
         "BEGIN, the take, the handler, inbox_done, COMMIT"
     );
@@ -265,15 +169,9 @@ async fn process_needs_five_round_trips_with_sqlx() {
             .await
             .map(drop)
     }
-    let (inbox, (port, trips)) = (Inbox::with_stream(), counting_proxy().await);
-    let options = sqlx_options(&inbox)
-        .host("127.0.0.1")
-        .port(port)
-        .ssl_mode(sqlx::postgres::PgSslMode::Disable);
-    let pool = PgPoolOptions::new()
-        .max_connections(1)
-        .test_before_acquire(false)
-        .connect_lazy_with(options);
+    let inbox = Inbox::with_stream();
+    let proxy = Proxy::start(&inbox).await;
+    let pool = proxy.sqlx_pool();
     let wait = async || {
         block_in_place(|| wait_for("the connection", || (pool.num_idle() == 1).then_some(())))
     };
@@ -281,7 +179,7 @@ async fn process_needs_five_round_trips_with_sqlx() {
         .schema("public")
         .consumer("stream", handler, ());
     assert_eq!(
-        trips_of(consumer, &trips, wait).await,
+        trips_of(consumer, &proxy, wait).await,
         [5 + 1; 2],
         "the pool pings each connection that it gets back"
     );
