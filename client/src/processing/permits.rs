@@ -6,17 +6,21 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 tokio::task_local! {
-    static IS_HOLDER: ();
+    /// The pools of which this task, or one that waits for it, holds a permit.
+    static HELD: Vec<Arc<Permits>>;
 }
 
 /// A fair semaphore. It has no limit until a consumer sets `concurrency`, so other programs keep all their workers.
 #[derive(Debug, Default)]
-pub(crate) struct Permits(OnceLock<Arc<Semaphore>>);
+pub(crate) struct Permits {
+    all: Limit,
+    /// Workers pass this first. It has one permit less, so that their long handlers cannot stop the broker's loop.
+    of_workers: Limit,
+}
 
 /// The right to hold one of the pool's connections.
-pub(crate) struct Permit {
-    _held: Option<OwnedSemaphorePermit>,
-}
+#[derive(Default)]
+pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
 
 impl Permits {
     /// Returns how many permits a pool of this size has.
@@ -25,35 +29,71 @@ impl Permits {
     }
 
     pub(crate) fn limit(&self, connections: usize) {
-        self.0
-            .get_or_init(|| Semaphore::new(Self::count(connections)).into());
+        let count = Self::count(connections);
+        self.of_workers.set((count - 1).max(1));
+        self.all.set(count);
     }
 
     /// Never overtakes a caller of [`acquire`](Self::acquire).
     pub(crate) fn try_acquire(&self) -> Option<Permit> {
-        let _held = match self.0.get() {
-            Some(semaphore) => Some(Arc::clone(semaphore).try_acquire_owned().ok()?),
-            None => None,
-        };
-        Some(Permit { _held })
+        self.all.try_add_to(Permit::default())
     }
 
     pub(crate) async fn acquire(&self) -> Permit {
-        let _held = match self.0.get() {
-            // Only a closed semaphore refuses, and nothing closes this one.
-            Some(semaphore) => Arc::clone(semaphore).acquire_owned().await.ok(),
-            None => None,
-        };
-        Permit { _held }
+        self.all.add_to(Permit::default()).await
+    }
+
+    pub(crate) fn try_acquire_for_worker(&self) -> Option<Permit> {
+        self.all
+            .try_add_to(self.of_workers.try_add_to(Permit::default())?)
+    }
+
+    pub(crate) async fn acquire_for_worker(&self) -> Permit {
+        self.all
+            .add_to(self.of_workers.add_to(Permit::default()).await)
+            .await
+    }
+
+    /// Marks a task that holds one of these permits while its handlers run.
+    pub(crate) fn mark_holder<F: Future>(
+        self: &Arc<Self>,
+        task: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let mut held = HELD.try_with(Vec::clone).unwrap_or_default();
+        held.push(Arc::clone(self));
+        HELD.scope(held, task)
+    }
+
+    /// Returns whether the caller is the handler of such a task. Waiting for a second permit could then deadlock.
+    pub(crate) fn is_held_by_caller(self: &Arc<Self>) -> bool {
+        HELD.try_with(|held| held.iter().any(|it| Arc::ptr_eq(it, self)))
+            .unwrap_or(false)
     }
 }
 
-/// Marks a task that holds a permit while its handlers run.
-pub(crate) fn as_holder<F: Future>(task: F) -> impl Future<Output = F::Output> {
-    IS_HOLDER.scope((), task)
-}
+/// A semaphore that lets everybody pass until it is set.
+#[derive(Debug, Default)]
+struct Limit(OnceLock<Arc<Semaphore>>);
 
-/// Returns whether the caller is the handler of such a task. Waiting for a second permit could then deadlock.
-pub(crate) fn is_holder() -> bool {
-    IS_HOLDER.try_with(|()| ()).is_ok()
+impl Limit {
+    fn set(&self, count: usize) {
+        self.0.get_or_init(|| Semaphore::new(count).into());
+    }
+
+    fn try_add_to(&self, mut permit: Permit) -> Option<Permit> {
+        if let Some(semaphore) = self.0.get() {
+            permit
+                .0
+                .push(Arc::clone(semaphore).try_acquire_owned().ok()?);
+        }
+        Some(permit)
+    }
+
+    async fn add_to(&self, mut permit: Permit) -> Permit {
+        if let Some(semaphore) = self.0.get() {
+            // Only a closed semaphore refuses, and nothing closes this one.
+            permit.0.extend(Arc::clone(semaphore).acquire_owned().await);
+        }
+        permit
+    }
 }

@@ -29,12 +29,14 @@ impl Reserve {
 
     /// Returns a reserved permit, or else a free one of the pool.
     pub(super) fn try_acquire(&self, pool: &Permits) -> Option<Permit> {
-        lock(&self.permits).pop().or_else(|| pool.try_acquire())
+        lock(&self.permits)
+            .pop()
+            .or_else(|| pool.try_acquire_for_worker())
     }
 
     /// Waits for a reserved permit or for one of the pool, whichever comes first.
     pub(super) async fn acquire(&self, pool: &Permits) -> Permit {
-        let mut of_pool = pin!(pool.acquire());
+        let mut of_pool = pin!(pool.acquire_for_worker());
         loop {
             let filled = pin!(self.filled.notified());
             if let Some(permit) = lock(&self.permits).pop() {

@@ -17,7 +17,7 @@ use sequential_inbox_client::{
     Message,
     consumer::{Consumer, Outcome},
 };
-use tokio::{task::block_in_place, time::sleep};
+use tokio::{sync::Barrier, task::block_in_place, time::sleep};
 use tokio_postgres::{NoTls, Transaction};
 use tracing::{Instrument, Span, info_span, instrument::WithSubscriber};
 use tracing_subscriber::{Registry, registry::LookupSpan};
@@ -94,6 +94,35 @@ async fn a_call_from_a_handler_waits_for_no_permit() {
         .concurrency(2)
         .timeout(Duration::from_secs(60));
     let outcomes = consumer.process_batch(&stream(1, 1)).await.unwrap();
+    assert_eq!(outcomes, [Outcome::Processed]);
+}
+
+/// The handlers on the second pool wait for each other. They then call back to the first, whose only permit is held.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_from_a_handler_keeps_its_concurrency_on_another_pool() {
+    type State = (Arc<Barrier>, Consumer<Pool>);
+    async fn forward(
+        _: &mut Transaction<'_>,
+        message: &Message<'_>,
+        (barrier, next): State,
+    ) -> Result<()> {
+        barrier.wait().await;
+        let messages =
+            ["a", "b"].map(|it| Message::new("noted", format!("{}{it}", message.id), b"SELECT"));
+        ensure!(next.process_batch(&messages).await? == [Outcome::Processed; 2]);
+        Ok(())
+    }
+    let database = Inbox::with_stream();
+    let (first, second) = (inbox(database.pool(2)), inbox(database.pool(3)));
+    let inner = first.consumer("inner", run_payload, ()).concurrency(2);
+    let middle = second
+        .consumer("middle", forward, (Barrier::new(2).into(), inner))
+        .concurrency(2);
+    let outer = first
+        .consumer("stream", forward, (Barrier::new(1).into(), middle))
+        .concurrency(2)
+        .timeout(Duration::from_secs(60));
+    let outcomes = outer.process_batch(&stream(1, 1)).await.unwrap();
     assert_eq!(outcomes, [Outcome::Processed]);
 }
 

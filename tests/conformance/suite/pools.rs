@@ -15,6 +15,9 @@ const SIXTEEN: (&str, &str) = (CONCURRENCY, "16");
 const PERMITS: usize = 9;
 const PROCESSED: &str = "processed";
 
+/// The advisory lock for which the fault `lock_a` waits.
+const LOCK_A: i32 = 11;
+
 fn crowd(name: &str) -> [Message; 20] {
     std::array::from_fn(|it| first(&format!("{name}-{it}")))
 }
@@ -51,6 +54,51 @@ fn a_worker_without_a_permit_leases_nothing(run: &mut Run) {
     work::expect(run, &[&delivered[..], &stored].concat());
 }
 
+/// The tasks hold all permits, and only one of them gets on. A worker must not have to wait for the end of its context.
+fn a_permit_lasts_for_one_transaction(run: &mut Run) {
+    let (held, long) = (&crowd("held")[1..PERMITS], line(CONSUMER, "long", 60));
+    let (delivered, stored) = ([held, &long].concat(), [first("quick")]);
+    run.plan_always(&long[0], "lock_a");
+    run.execute(&format!("SELECT pg_advisory_lock({LOCK_A})"));
+    begin_call(run, &delivered, &Vec::from_iter(held));
+    until_waiting(run, HANDLERS, held.len());
+    until_waiting(run, LOCK_A, 1);
+    store(run, &stored, 0);
+    // The suite cannot see when a worker asks for a permit, so the long context gives it many chances.
+    run.slow_down_transactions(0.2);
+    work::unlock(run, LOCK_A);
+    until(run, "EXISTS (SELECT FROM effect WHERE context = 'quick')");
+    run.demand(
+        "a worker must get its turn between two messages of a context",
+        "SELECT (SELECT context FROM effect ORDER BY entry OFFSET 60 LIMIT 1) IS DISTINCT FROM 'quick'",
+    );
+    run.execute("DELETE FROM slowness");
+    expect_outcomes(run, &vec![PROCESSED; delivered.len()]);
+    work::expect(run, &[&delivered[..], &stored].concat());
+}
+
+/// Three consumers have nine workers, one for each permit, and each has a message that hangs.
+fn workers_leave_a_permit_to_the_reader(run: &mut Run) {
+    let mut stored = Vec::from(["p", "q", "r"].map(first));
+    for consumer in ["second.plain", "third.plain"] {
+        let messages = line(consumer, consumer, work::CONCURRENCY);
+        run.insist("work", &messages[0]);
+        stored.extend(messages);
+    }
+    stored.iter().for_each(|it| run.plan_always(it, "hang"));
+    run.execute(&format!("SELECT pg_advisory_lock({HANDLERS})"));
+    store(run, &stored, 0);
+    until_waiting(run, HANDLERS, PERMITS - 1);
+    let delivered = line("plain", "reader", 5);
+    assert_eq!(run.deliver_batch(&delivered), [PROCESSED; 5]);
+    run.demand(
+        "the last worker must wait",
+        &work::are_waiting(HANDLERS, PERMITS - 1),
+    );
+    work::unlock(run, HANDLERS);
+    work::expect(run, &[stored, delivered].concat());
+}
+
 pub fn a_small_pool_is_only_slower(example: Example, edition: Edition) {
     let variables = [
         SIXTEEN,
@@ -61,6 +109,8 @@ pub fn a_small_pool_is_only_slower(example: Example, edition: Edition) {
     work::start(run, "work");
     one_connection_stays_free(run);
     a_worker_without_a_permit_leases_nothing(run);
+    a_permit_lasts_for_one_transaction(run);
+    workers_leave_a_permit_to_the_reader(run);
 }
 
 /// The suite's own session counts towards the limit.
