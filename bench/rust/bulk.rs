@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use anyhow::bail;
 use futures_util::future::try_join_all;
-use sequential_inbox_client::{Inbox, Message};
+use sequential_inbox_client::{Inbox, Message, Permanent};
 use sqlx::{PgConnection, PgPool};
 use tokio_util::sync::CancellationToken;
 
@@ -19,8 +19,9 @@ pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
 async fn run_variant(variant: &str) -> anyhow::Result<()> {
     let pool = connect().await?;
     match variant {
-        "failing" => {
-            let orders = Inbox::new(pool).bulk_consumer("orders", reserve_or_fail, ());
+        "failing" | "hinting" => {
+            let orders =
+                Inbox::new(pool).bulk_consumer("orders", reserve_or_fail, variant == "hinting");
             receive(
                 &with_workers(orders, CONCURRENCY),
                 &CancellationToken::new(),
@@ -35,10 +36,16 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
 async fn reserve_or_fail(
     db: &mut PgConnection,
     messages: &[Message<'_>],
-    (): (),
+    gives_hint: bool,
 ) -> anyhow::Result<()> {
     reserve_all(db, messages, ()).await?;
-    messages.iter().try_for_each(fail_sometimes)
+    messages.iter().try_for_each(|it| match fail_sometimes(it) {
+        // By itself, the message fails as it does without a hint, so that only the search differs.
+        Err(error) if gives_hint && messages.len() > 1 => {
+            Err(Permanent::new(error).about(it).into())
+        }
+        result => result,
+    })
 }
 
 /// Divides a poll into as many lists as the client does: each has at least about 100 messages.

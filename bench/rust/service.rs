@@ -1,9 +1,9 @@
 //! The Rust services of ../src/program.rs. `simple` and `bulk` are those of docs/rust.md as printed, and a second argument
-//! chooses a variant with the same handler.
+//! chooses a variant with the same handler. In those that fail, a third one says how rarely.
 
 mod by_hand;
 
-use std::{env, future, time::Duration};
+use std::{env, future, sync::LazyLock, time::Duration};
 
 use anyhow::{bail, ensure};
 use sequential_inbox_client::{Message, consumer::Consumer};
@@ -37,9 +37,16 @@ fn with_workers(orders: Consumer<PgPool>, concurrency: usize) -> Consumer<PgPool
     orders
 }
 
-/// Fails the first attempt of one message in 100. An id begins with a random number.
+static ONE_IN: LazyLock<u32> = LazyLock::new(|| {
+    env::args()
+        .nth(3)
+        .and_then(|it| it.parse().ok())
+        .unwrap_or(100)
+});
+
+/// Fails the first attempt of one message in [`ONE_IN`]. An id begins with a random number.
 fn fail_sometimes(message: &Message<'_>) -> anyhow::Result<()> {
-    let is_chosen = u32::from_str_radix(&message.id[..8], 16)?.is_multiple_of(100);
+    let is_chosen = u32::from_str_radix(&message.id[..8], 16)?.is_multiple_of(*ONE_IN);
     ensure!(!is_chosen || message.attempts > 0, "failed on purpose");
     Ok(())
 }

@@ -17,6 +17,7 @@ mod driver;
 mod error;
 mod lock;
 mod message;
+mod name;
 mod text;
 mod verdict;
 

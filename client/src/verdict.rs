@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use crate::error::{HandlerError, chain};
+use crate::{
+    error::{HandlerError, chain},
+    message::Message,
+    name::Name,
+};
 
 /// No delay would give a stored message back: it would keep its place at the front, and spin (W9).
 pub(crate) const SHORTEST_POSTPONEMENT: Duration = Duration::from_millis(100);
@@ -29,7 +33,13 @@ impl Postpone {
     /// Creates the error. A delay lasts at least 100 ms.
     #[must_use]
     pub fn new(delay: Duration) -> Self {
-        Self(Verdict::Postponed(delay.max(SHORTEST_POSTPONEMENT)))
+        Self(Verdict::postponed(delay.max(SHORTEST_POSTPONEMENT)))
+    }
+
+    /// Names the message of a bulk handler's list that has to wait. It is only a hint, as in [`Permanent::about`].
+    #[must_use]
+    pub fn about(self, message: &Message<'_>) -> Self {
+        Self(self.0.about(message))
     }
 }
 
@@ -55,7 +65,17 @@ impl Permanent {
     /// Creates the error from a text or from another error.
     #[must_use]
     pub fn new(reason: impl Into<HandlerError>) -> Self {
-        Self(Verdict::Permanent(reason.into()))
+        Self(Verdict::permanent(reason.into()))
+    }
+
+    /// Names the bad message of a [bulk handler's](crate::Inbox::bulk_consumer) list, so that the client need not
+    /// search for it. [`Message::parse`] does this by itself.
+    ///
+    /// It is only a hint. The list is rolled back, and runs again in three parts: the messages before this one, this
+    /// one alone, and the rest. A message has failed only if it fails alone, so a wrong hint costs only time.
+    #[must_use]
+    pub fn about(self, message: &Message<'_>) -> Self {
+        Self(self.0.about(message))
     }
 }
 
@@ -63,13 +83,38 @@ impl Permanent {
 /// eyre and `#[error(transparent)]` hide the type of the error that they wrap, and show only its source.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Verdict {
-    #[error("{0}")]
-    Permanent(#[source] HandlerError),
-    #[error("postponed by {0:?}")]
-    Postponed(Duration),
+    #[error("{source}")]
+    Permanent {
+        source: HandlerError,
+        hint: Option<Box<Name>>,
+    },
+    #[error("postponed by {delay:?}")]
+    Postponed {
+        delay: Duration,
+        hint: Option<Box<Name>>,
+    },
 }
 
 impl Verdict {
+    pub(crate) fn permanent(source: HandlerError) -> Self {
+        Self::Permanent { source, hint: None }
+    }
+
+    pub(crate) fn postponed(delay: Duration) -> Self {
+        Self::Postponed { delay, hint: None }
+    }
+
+    fn about(mut self, message: &Message<'_>) -> Self {
+        let (Self::Permanent { hint, .. } | Self::Postponed { hint, .. }) = &mut self;
+        *hint = Some(Name::of(message).into());
+        self
+    }
+
+    pub(crate) fn hint(&self) -> Option<&Name> {
+        let (Self::Permanent { hint, .. } | Self::Postponed { hint, .. }) = self;
+        hint.as_deref()
+    }
+
     /// Returns the outermost one.
     pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
         chain(&**error).find_map(|it| it.downcast_ref())

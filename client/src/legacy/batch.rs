@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    naming::Name,
     outcome::Outcome,
     run::Run,
     settings::{Mode, Settings},
@@ -12,6 +11,7 @@ use crate::{
     driver::Driver,
     error::Error,
     inbox::delivery::Delivery,
+    name::Name,
     processing::{failure::describe, transaction::Ended},
     verdict::Verdict,
 };
@@ -139,7 +139,7 @@ fn split(
         return match error {
             // Nobody knows for which of them the handler has written since.
             Error::Handler { source, .. } if Ended::is(&error) => {
-                let copy = || Error::handler(Verdict::Permanent(describe(&source).into()).into());
+                let copy = || Error::handler(Verdict::permanent(describe(&source).into()).into());
                 part.iter().map(|&it| Step::Record(it, copy())).collect()
             }
             _ => halves(part).into(),

@@ -101,8 +101,8 @@ pub(super) fn unrecorded(error: &Error) -> Option<HandlerError> {
     let Failure { kind, text, .. } = error.needs_new_connection().then(|| Failure::of(error))?;
     match kind {
         Kind::Ordinary => Some(text.into()),
-        Kind::Permanent => Some(Verdict::Permanent(text.into()).into()),
-        Kind::Postponed(delay) => Some(Verdict::Postponed(delay).into()),
+        Kind::Permanent => Some(Verdict::permanent(text.into()).into()),
+        Kind::Postponed(delay) => Some(Verdict::postponed(delay).into()),
         Kind::Blameless => None,
     }
 }

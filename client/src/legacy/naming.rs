@@ -7,24 +7,11 @@ use serde::Deserialize;
 use crate::{
     error::{Error, HandlerError},
     message::Message,
-    text::identifier,
+    name::Name,
     verdict::Verdict,
 };
 
-/// Identifies a message within a batch.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Name(String, String, Option<String>);
-
 impl Name {
-    pub(super) fn of(message: &Message<'_>) -> Self {
-        let context = message.context.as_deref().map(|it| identifier(it).into());
-        Self(
-            identifier(&message.message_type).into(),
-            identifier(&message.id).into(),
-            context,
-        )
-    }
-
     /// Returns the name that the handler has given with [`Message::failed`], and the error without it.
     pub(super) fn split_off(error: HandlerError) -> (Option<Self>, HandlerError) {
         match error.downcast::<NamedError>() {
@@ -62,14 +49,14 @@ impl Message<'_> {
     /// Does the same as [`failed`](Self::failed) for an error that makes the message a dead letter at once.
     #[must_use]
     pub fn failed_permanently(&self, error: impl Into<HandlerError>) -> HandlerError {
-        self.failed(Verdict::Permanent(error.into()))
+        self.failed(Verdict::permanent(error.into()))
     }
 
     /// Returns an error that postpones this message without using an attempt. One that was stored already
     /// waits at least 100 ms.
     #[must_use]
     pub fn postponed(&self, delay: Duration) -> HandlerError {
-        self.failed(Verdict::Postponed(delay))
+        self.failed(Verdict::postponed(delay))
     }
 }
 

@@ -58,8 +58,8 @@ impl Failure {
                 ..
             } => {
                 let kind = match Verdict::of(source) {
-                    Some(&Verdict::Postponed(delay)) => Kind::Postponed(delay),
-                    Some(Verdict::Permanent(_)) => Kind::Permanent,
+                    Some(&Verdict::Postponed { delay, .. }) => Kind::Postponed(delay),
+                    Some(Verdict::Permanent { .. }) => Kind::Permanent,
                     None if error.is_disk_full() => Kind::Blameless,
                     None => Kind::Ordinary,
                 };

@@ -1,6 +1,6 @@
 //! A message on its way through the processor.
 
-use super::failure::Failure;
+use super::{failure::Failure, search::Marks};
 use crate::{
     inbox::{delivery::Delivery, protocol::Polled},
     message::Message,
@@ -16,10 +16,7 @@ pub(crate) struct Job<'m> {
     pub(crate) runs_alone: Option<Alone>,
     /// Whether the connection was lost while its handler ran by itself.
     pub(crate) has_lost_connection: bool,
-    /// Whether the job is the last of a part, after a bulk handler's list has failed.
-    pub(crate) ends_list: bool,
-    /// Whether a list with this job has failed because of an outage.
-    pub(crate) has_met_outage: bool,
+    pub(crate) marks: Marks,
 }
 
 #[derive(Debug)]
@@ -44,8 +41,7 @@ impl<'m> Job<'m> {
             is_leased,
             runs_alone: None,
             has_lost_connection: false,
-            ends_list: false,
-            has_met_outage: false,
+            marks: Marks::default(),
         }
     }
 
@@ -70,8 +66,7 @@ impl<'m> Job<'m> {
             is_ordered: self.is_ordered,
             runs_alone: self.runs_alone,
             has_lost_connection: self.has_lost_connection,
-            ends_list: self.ends_list,
-            has_met_outage: self.has_met_outage,
+            marks: self.marks,
         }
     }
 

@@ -1,6 +1,9 @@
 //! The live state that a consumer shares with its clones and its workers.
 
-use std::sync::Arc;
+use std::{
+    collections::HashSet,
+    sync::{Arc, Mutex},
+};
 
 use super::{
     patience::{Commits, Patience},
@@ -11,6 +14,8 @@ use super::{
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) running: Running,
+    /// The reasons for which lists have failed without a bad message.
+    pub(crate) logged_reasons: Mutex<HashSet<String>>,
     /// The deadline of polls.
     pub(crate) polls: Patience,
     /// The deadline of the calls that can wait for a handler's locks, such as a take.

@@ -1,9 +1,11 @@
-//! What the conformance suite cannot see of bulk handlers: in Rust, one can end its transaction and go on writing.
+//! What the conformance suite cannot see of bulk handlers: `parse`, and one that ends its transaction and writes on.
+
+use std::sync::mpsc;
 
 use anyhow::Result;
 use sequential_inbox_client::{
     Message,
-    consumer::Outcome::{DeadLetter, NotTaken},
+    consumer::Outcome::{DeadLetter, NotTaken, Processed},
 };
 use tokio_postgres::Transaction;
 use tokio_util::sync::CancellationToken;
@@ -62,4 +64,26 @@ async fn workers_dead_letter_the_whole_list() {
     consumer.work(1, stop.cancelled()).await.unwrap();
     assert_stream(&database.ledger(), 6, 2);
     assert_eq!(database.count("inbox_dead_letters"), 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parse_names_its_message() {
+    async fn handler(
+        _: &mut Transaction<'_>,
+        list: &[Message<'_>],
+        lengths: mpsc::Sender<usize>,
+    ) -> Result<()> {
+        lengths.send(list.len())?;
+        Ok(list.iter().try_for_each(Message::parse::<()>)?)
+    }
+    let (database, mut messages, (sender, lengths)) =
+        (Inbox::with_stream(), stream(6, 6), mpsc::channel());
+    for place in [0, 1, 3, 4, 5] {
+        messages[place].payload = b"null".into();
+    }
+    let consumer = inbox(database.pool(1)).bulk_consumer("stream", handler, sender);
+    let mut expected = [Processed; 6];
+    expected[2] = DeadLetter;
+    assert_eq!(consumer.process_batch(&messages).await.unwrap(), expected);
+    assert_eq!(Vec::from_iter(lengths.try_iter()), [6, 2, 1, 3]);
 }

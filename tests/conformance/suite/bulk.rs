@@ -2,6 +2,7 @@
 
 use crate::{
     batch_comparison,
+    complete::now,
     concurrency::{CONCURRENCY, begin_call, expect_outcomes},
     driver::{Example, Trait},
     message::{CONSUMERS, Message, line, step},
@@ -83,14 +84,17 @@ fn a_list_has_at_most_500_messages_and_4_mib(run: &mut Run) {
     expect_in_turn(run, &large);
 }
 
+const SEARCH: &[usize] = &[16, 2, 2, 2, 2, 2, 1, 1, 2, 1, 2];
+const THREE_PARTS: &[usize] = &[16, 9, 1, 5];
+
 /// The tenth of 16 messages is bad, and the fourteenth has the same context.
-fn only_the_bad_message_fails(run: &mut Run, fault: &str, outcome: &str) {
+fn only_the_bad_message_fails(run: &mut Run, fault: &str, outcome: &str, lists: &[usize]) {
     let mut messages = interleaved(fault, 4, 16);
     run.plan(&messages[9], fault, i32::MAX);
     let mut expected = [PROCESSED; 16];
     (expected[9], expected[13]) = (outcome, NOT_TAKEN);
     assert_eq!(run.deliver_batch(&messages), expected, "{fault}");
-    expect_lists(run, fault, &[16, 2, 2, 2, 2, 2, 1, 1, 2, 1, 2]);
+    expect_lists(run, fault, lists);
     let attempts: i64 = run.value("SELECT sum(attempts) FROM inbox.inbox_messages");
     assert_eq!(
         attempts,
@@ -101,6 +105,50 @@ fn only_the_bad_message_fails(run: &mut Run, fault: &str, outcome: &str) {
     expect_in_turn(run, &messages);
     run.execute("DELETE FROM fault; SELECT inbox.inbox_retry(id) FROM inbox.inbox_dead_letters");
     run.expect(CONSUMER, &blocked);
+}
+
+fn a_wrong_hint_costs_only_time(run: &mut Run) {
+    let messages = interleaved("wrong", 2, 4);
+    run.plan(&messages[0], "permanent_about", 1);
+    assert_eq!(run.deliver_batch(&messages), [PROCESSED; 4]);
+    expect_lists(run, "wrong", &[4, 1, 3]);
+    expect_in_turn(run, &messages);
+}
+
+/// The list of 20 is split into parts of three, in one of which the fourth hint is followed again.
+fn the_third_hint_also_splits_the_list(run: &mut Run) {
+    let (messages, mut expected) = (interleaved("hints", 24, 24), [PROCESSED; 24]);
+    for place in [1, 3, 5, 13] {
+        run.plan_always(&messages[place], "postpone_about");
+        expected[place] = "postponed";
+    }
+    assert_eq!(run.deliver_batch(&messages), expected);
+    expect_lists(
+        run,
+        "hints",
+        &[24, 1, 1, 22, 1, 1, 20, 1, 1, 1, 3, 3, 3, 1, 2, 3, 3, 2],
+    );
+    run.execute("DELETE FROM fault");
+    run.expect(CONSUMER, &messages);
+}
+
+/// Each earlier list of this driver has failed for a bad message or an outage, which must not be logged like this.
+fn lists_that_fail_without_a_bad_message_are_logged_once(run: &mut Run) {
+    const WARNING: &str = "lists fail although each of their messages succeeds";
+    // The lists of the third round show that the log of the second is complete.
+    for name in ["once", "twice", "thrice"] {
+        let messages = interleaved(name, 1, 2);
+        run.plan(&messages[1], "only_in_a_list", i32::MAX);
+        assert_eq!(run.deliver_batch(&messages), [PROCESSED; 2]);
+        expect_lists(run, name, &[2, 1, 1]);
+        expect_in_turn(run, &messages);
+    }
+    let log = run.driver.process.has_logged(WARNING, 1);
+    let warnings = Vec::from_iter(log.lines().filter(|it| it.contains(WARNING)));
+    assert!(
+        matches!(warnings[..], [it] if it.contains("21000")),
+        "expected one warning with the SQLSTATE: {warnings:?}"
+    );
 }
 
 fn an_invalid_message_fails_alone(run: &mut Run) {
@@ -147,21 +195,43 @@ fn workers_pass_lists(run: &mut Run) {
     work::expect(run, &messages[5..]);
 }
 
+/// The second part outlasts the worker's share (W38). If the others were given back, they would form one list again.
+fn a_worker_finishes_its_search(run: &mut Run) {
+    let messages = interleaved("search", 1, 4);
+    work::hang(run, &messages[1..2]);
+    run.execute("SELECT setval('calls', 0)");
+    run.add_fault(&messages[0], "raise", 1);
+    store(run, &messages, 0);
+    until_waiting(run, HANDLERS, 1);
+    let start = now(run);
+    until(run, &format!("now() > timestamptz '{start}' + '1.1 s'"));
+    work::unlock(run, HANDLERS);
+    work::expect(run, &messages);
+    expect_lists(run, "search", &[4, 1, 1, 1, 1]);
+}
+
 pub fn a_failed_list_is_split_in_order(example: Example, edition: Edition) {
-    let run = &mut Run::with(edition.database(), example, BULK);
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, ("INBOX_LEASE", "120")]);
     a_list_has_the_taken_messages_in_one_transaction(run);
     a_list_has_at_most_500_messages_and_4_mib(run);
     for fault in ["raise", "swallow", "deferred", "disconnect"] {
-        only_the_bad_message_fails(run, fault, "retry");
+        only_the_bad_message_fails(run, fault, "retry", SEARCH);
     }
-    only_the_bad_message_fails(run, "permanent", "dead_letter");
-    only_the_bad_message_fails(run, "postpone", "postponed");
+    only_the_bad_message_fails(run, "permanent", "dead_letter", SEARCH);
+    only_the_bad_message_fails(run, "postpone", "postponed", SEARCH);
+    only_the_bad_message_fails(run, "permanent_about", "dead_letter", THREE_PARTS);
+    only_the_bad_message_fails(run, "postpone_about", "postponed", THREE_PARTS);
+    only_the_bad_message_fails(run, "permanent_about_stranger", "dead_letter", SEARCH);
+    the_third_hint_also_splits_the_list(run);
     if !example.has(Trait::RawConnection) {
-        only_the_bad_message_fails(run, "rollback", "retry");
+        only_the_bad_message_fails(run, "rollback", "retry", SEARCH);
     }
     an_invalid_message_fails_alone(run);
     an_outage_starts_no_search(run);
+    lists_that_fail_without_a_bad_message_are_logged_once(run);
+    a_wrong_hint_costs_only_time(run);
     workers_pass_lists(run);
+    a_worker_finishes_its_search(run);
     run.expect_nothing_left();
 }
 

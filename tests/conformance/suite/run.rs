@@ -195,7 +195,7 @@ impl Run {
         self.add_fault(message, fault, i32::MAX);
     }
 
-    fn add_fault(&mut self, message: &Message, fault: &str, times: i32) {
+    pub fn add_fault(&mut self, message: &Message, fault: &str, times: i32) {
         let sql = "WITH earlier AS (DELETE FROM fault WHERE (consumer, id) = ($1, $2))
                    INSERT INTO fault VALUES ($1, $2, $3, $4)";
         self.observer

@@ -88,6 +88,10 @@ async fn use_a_second_connection() -> Result<()> {
 #[error("charging the card failed")]
 struct Wrapped(#[source] HandlerError);
 
+fn refusal_about(message: &Message<'_>) -> HandlerError {
+    Permanent::new("the handler refused").about(message).into()
+}
+
 /// Logs how a handler with the fault `stall` ends. The client cancels one by dropping it.
 struct Stall {
     is_released: bool,
@@ -141,6 +145,11 @@ pub async fn handle(
         "postpone_negative" => return Err(postpone(Duration::ZERO)),
         "wrapped_permanent" => return Err(wrap(permanent("the handler refused"))),
         "wrapped_postpone" => return Err(wrap(postpone(HOUR))),
+        "permanent_about" => return Err(refusal_about(message)),
+        "permanent_about_stranger" => {
+            return Err(refusal_about(&Message::new("", "stranger", b"")));
+        }
+        "postpone_about" => return Err(wrap(Postpone::new(HOUR).about(message).into())),
         "wrapped_deadlock" => db.execute("SELECT deadlock()").await.map_err(wrap)?,
         "pass_on" => _ = db.put(&format!("other.{name}"), message).await?,
         "borrow" => use_a_second_connection().await?,
