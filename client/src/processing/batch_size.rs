@@ -27,16 +27,16 @@ const FALLS_TO_WARN: i32 = 3;
 #[derive(Debug)]
 pub(crate) struct BatchSize(Mutex<State>);
 
-/// The time between two reductions of the size. One stall hits all running batches, so a batch lowers the size
-/// only in the window in which it began.
+/// Counts the reductions of the size. One stall hits all running batches, so a batch lowers the size
+/// only in the generation in which it began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Window(u64);
+pub(crate) struct Generation(u64);
 
 #[derive(Debug)]
 struct State {
     current: f64,
     most: f64,
-    window: Window,
+    generation: Generation,
     /// How often the size has fallen below [`SMALLEST_BATCH`] since a batch has succeeded.
     falls: i32,
     has_warned: bool,
@@ -62,7 +62,7 @@ impl BatchSize {
         Self(Mutex::new(State {
             current: most.min(start),
             most,
-            window: Window(0),
+            generation: Generation(0),
             falls: 0,
             has_warned: false,
         }))
@@ -73,8 +73,8 @@ impl BatchSize {
         lock(&self.0).get()
     }
 
-    pub(crate) fn window(&self) -> Window {
-        lock(&self.0).window
+    pub(crate) fn generation(&self) -> Generation {
+        lock(&self.0).generation
     }
 
     pub(crate) fn after_single(&self, took: Duration) {
@@ -86,13 +86,13 @@ impl BatchSize {
         }
     }
 
-    pub(crate) fn after_batch(&self, window: Window, messages: usize, took: Duration) {
+    pub(crate) fn after_batch(&self, generation: Generation, messages: usize, took: Duration) {
         let mut size = lock(&self.0);
         size.falls = 0;
         if took <= FAST_BATCH && messages >= size.get() {
             let next = size.current + 1.0;
             size.set(next);
-        } else if window == size.window {
+        } else if generation == size.generation {
             let next = size.fitting(messages, took);
             size.set(next);
         }
@@ -101,12 +101,12 @@ impl BatchSize {
     /// Takes the number of messages that the batch has reached. Returns `true` once, when batches keep failing.
     pub(crate) fn after_failed_batch(
         &self,
-        window: Window,
+        generation: Generation,
         messages: usize,
         took: Duration,
     ) -> bool {
         let mut size = lock(&self.0);
-        if window != size.window {
+        if generation != size.generation {
             return false;
         }
         let next = size.fitting(messages, took) * 0.7;
@@ -135,7 +135,7 @@ impl State {
 
     fn set(&mut self, size: f64) {
         let had_batches = self.get() > 1;
-        self.window.0 += u64::from(size < self.current);
+        self.generation.0 += u64::from(size < self.current);
         self.current = size.min(self.most).max(1.0);
         self.falls = self
             .falls
@@ -152,7 +152,9 @@ mod tests {
         for _ in 0..batches {
             match size.get() {
                 1 => size.after_single(Duration::from_millis(milliseconds)),
-                full => size.after_batch(size.window(), full, Duration::from_millis(milliseconds)),
+                full => {
+                    size.after_batch(size.generation(), full, Duration::from_millis(milliseconds))
+                }
             }
         }
         size.get()
@@ -166,17 +168,17 @@ mod tests {
         assert_eq!(after(size, 1, 50), 4);
         assert_eq!(after(size, 6, 150), 10);
         assert_eq!(after(size, 6, 151), 10);
-        size.after_batch(size.window(), 9, FAST_BATCH);
+        size.after_batch(size.generation(), 9, FAST_BATCH);
         assert_eq!(size.get(), 10, "only a full batch counts");
         assert_eq!(after(size, 100, 1), 50);
         assert_eq!(after(size, 100, 200), 50);
         assert_eq!(after(size, 1, 400), 25);
-        size.after_failed_batch(size.window(), 25, FAST_BATCH);
+        size.after_failed_batch(size.generation(), 25, FAST_BATCH);
         assert_eq!(size.get(), 17);
         assert_eq!(after(size, 1, 60_000), 1);
         assert_eq!(after(size, 299, 1), 1);
         assert_eq!(after(size, 1, 1), 4);
-        size.after_failed_batch(size.window(), 1, 10 * SLOW);
+        size.after_failed_batch(size.generation(), 1, 10 * SLOW);
         assert_eq!(
             after(size, 599, 1),
             1,
@@ -188,7 +190,7 @@ mod tests {
     fn batches_that_keep_failing_are_tried_less_and_less_often() {
         let size = &BatchSize::for_reader(50);
         let fail = || {
-            let must_warn = size.after_failed_batch(size.window(), 4, FAST_BATCH);
+            let must_warn = size.after_failed_batch(size.generation(), 4, FAST_BATCH);
             let singles = (1..).find(|_| after(size, 1, 1) == 4);
             (singles.unwrap_or(0), must_warn)
         };
@@ -197,7 +199,7 @@ mod tests {
             [(120, false), (240, false), (480, true), (960, false)]
         );
         assert_eq!([(); 10].map(|()| fail())[9], (12_000, false));
-        size.after_batch(size.window(), 4, SLOW);
+        size.after_batch(size.generation(), 4, SLOW);
         assert_eq!(fail(), (120, false));
     }
 
@@ -205,14 +207,14 @@ mod tests {
     fn one_stall_shrinks_it_once() {
         let size = &BatchSize::for_reader(20);
         assert_eq!(after(size, 16, 1), 20);
-        let before_the_stall = size.window();
+        let before_the_stall = size.generation();
         for _ in 0..16 {
             size.after_failed_batch(before_the_stall, 20, FAST_BATCH);
         }
         size.after_batch(before_the_stall, 20, 10 * SLOW);
         assert_eq!(size.get(), 14);
 
-        let before_it_grew = size.window();
+        let before_it_grew = size.generation();
         size.after_batch(before_the_stall, 20, FAST_BATCH);
         assert_eq!(size.get(), 15, "a batch that the stall has missed counts");
         size.after_failed_batch(before_it_grew, 14, FAST_BATCH);

@@ -70,7 +70,7 @@ impl Failure {
             }
             // The inbox ignores this failure if the commit has succeeded.
             Error::CommitUnknown(_) if !error.is_silent() => (Kind::Ordinary, error.to_string()),
-            _ if is_passing(error) => (Kind::Blameless, error.to_string()),
+            _ if is_transient(error) => (Kind::Blameless, error.to_string()),
             _ => (Kind::Ordinary, error.to_string()),
         };
         Self {
@@ -162,7 +162,7 @@ impl Failure {
 }
 
 /// Returns whether one of the inbox's calls has met an outage, a timeout or a conflict.
-fn is_passing(error: &Error) -> bool {
+fn is_transient(error: &Error) -> bool {
     error.is_outage() || error.is_conflict() || matches!(error.sqlstate(), Some("55P03" | "57014"))
 }
 
@@ -177,7 +177,7 @@ pub(crate) fn may_be_invalid(error: &Error) -> bool {
 /// Returns whether a take's error is raised instead of recorded. An unknown error may recur for ever, and only
 /// raising it makes that visible, as the broker's lag (W10).
 pub(crate) fn is_for_caller(error: &Error, delivery: &Delivery<'_, '_>) -> bool {
-    let is_recorded = delivery.is_leased || is_passing(error) || may_be_invalid(error);
+    let is_recorded = delivery.is_leased || is_transient(error) || may_be_invalid(error);
     !is_recorded && !matches!(error, Error::Handler { .. })
 }
 

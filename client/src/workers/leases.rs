@@ -10,7 +10,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::gate::{self, Claim, Closed};
+use super::gate::{self, Closed, SuspectTurn};
 use crate::{
     deadline::{DEADLINE, within},
     driver::Driver,
@@ -115,10 +115,9 @@ impl Leases {
                     suspect: None,
                 });
             }
-            if let Some(claim) = Claim::try_new() {
+            if let Some(turn) = SuspectTurn::try_new() {
                 drop(in_flight);
-                if let Some(Some(closed)) =
-                    stop.run_until_cancelled(claim.close(policy.lease)).await
+                if let Some(Some(closed)) = stop.run_until_cancelled(turn.close(policy.lease)).await
                 {
                     return Ok(Share {
                         jobs,
