@@ -165,32 +165,50 @@ pub fn the_first_slow_handler_ends_its_batch(run: &mut Run, kind: &str) {
 }
 
 /// The server ends a batch whose handler waits outside of it, for example for one of the batch's own locks.
+///
+/// No handler has to be fast for this case: a sequence keeps what the first one has seen even if its batch rolls back,
+/// and a batch of duplicates commits without any.
 pub fn a_batch_cannot_stay_idle(example: Example, edition: Edition) {
     let run = &mut Run::with(edition.database(), example, BATCHES);
+    run.execute(
+        "CREATE SEQUENCE idle_ms MINVALUE -1;
+         CREATE FUNCTION note_idle_limit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             PERFORM setval('idle_ms', (extract(epoch FROM NEW.idle_limit::interval) * 1000)::bigint);
+             RETURN NULL;
+         END $$;
+         CREATE TRIGGER note_idle_limit AFTER INSERT ON effect
+             FOR EACH ROW WHEN (NEW.limits LIKE '% 20ms') EXECUTE FUNCTION note_idle_limit()",
+    );
     let role = format!("ALTER ROLE service IN DATABASE {}", run.database.name());
-    for (own, in_a_batch) in [("0", "2s"), ("1min", "2s"), ("1900ms", "1900ms")] {
+    for (own, in_a_batch) in [("0", 2000), ("1min", 2000), ("1900ms", 1900)] {
         run.insist("drain", &first("none"));
         run.execute(&format!(
-            "{role} SET idle_in_transaction_session_timeout = '{own}'"
+            "{role} SET idle_in_transaction_session_timeout = '{own}'; SELECT setval('idle_ms', -1)"
         ));
         run.kill_connections();
-        repeat_until("a batch", &format!("idle-{own}"), |name| {
-            let messages = for_new_consumer("plain", name, 5);
-            messages[..4].iter().for_each(|it| run.insist("queue", it));
-            // Its pool can still have dead connections.
+        // Its pool can still have dead connections.
+        repeat_until("a batch to begin", &format!("idle-{own}"), |name| {
+            let messages = for_new_consumer("plain", name, 4);
+            messages.iter().for_each(|it| run.insist("queue", it));
             run.answer("deliver_batch", &messages[0]);
-            let is_batch = transaction_sizes(run) == [4];
             run.deliver(&messages);
-            run.settle(&messages[0].consumer);
-            let limits: Vec<String> =
-                run.value("SELECT array_agg(idle_limit ORDER BY id) FROM effect");
-            run.expect_effects(&messages);
-            assert!(
-                !is_batch || limits == [in_a_batch, in_a_batch, in_a_batch, in_a_batch, own],
-                "with the role's idle_in_transaction_session_timeout of {own}, a batch and the next message had {limits:?}"
-            );
-            is_batch
+            run.expect(&messages[0].consumer, &messages);
+            run.holds("SELECT last_value >= 0 FROM idle_ms")
         });
+        let limit: i64 = run.value("SELECT last_value FROM idle_ms");
+        assert_eq!(limit, in_a_batch, "a batch's limit, if the role has {own}");
+
+        let messages = for_new_consumer("plain", &format!("after-{own}"), 2);
+        run.deliver(&messages[..1]);
+        (0..4).for_each(|_| run.insist("queue", &messages[0]));
+        run.answer("deliver_batch", &messages[0]);
+        run.deliver(&messages[1..]);
+        run.settle(&messages[0].consumer);
+        run.demand(
+            "the limit must end with its batch",
+            &format!("SELECT bool_and(idle_limit = '{own}') FROM effect"),
+        );
+        run.expect_effects(&messages);
     }
 }
 
