@@ -1,3 +1,6 @@
+// The Rust client of sequential_inbox. The module `inbox` is the thin client: the SQL functions as typed calls in your
+// own transaction. The consumer is built on it, and is optional: it runs the transactions, the retries and the workers.
+//
 // Comments cite rules such as W42, which all clients share. They are in the repository's tests/conformance/clients.md.
 
 // The README's programs need all three drivers.

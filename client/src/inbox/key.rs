@@ -44,7 +44,8 @@ impl<'a> Key<'a> {
     }
 
     /// Names a message of the instance that [`sequence`](super::sequence) returns. Its claim does not
-    /// wait for its turn: use [`take`](super::take) or a [consumer](crate::consumer) for that.
+    /// wait for its turn, and never counts as a predecessor: use [`take`](super::take) or a
+    /// [consumer](crate::consumer) for ordering.
     #[must_use]
     pub fn in_sequence(message_type: &'a str, id: &'a str, instance: InstanceNumber) -> Self {
         Self {
@@ -80,6 +81,9 @@ impl<'a> Key<'a> {
     /// **Run it in the transaction that has won the claim,** after rolling the work back to a savepoint,
     /// and commit. If you have rolled back the whole transaction, claim again first: another delivery
     /// may have succeeded since, and this call would free its claim.
+    ///
+    /// It stores no payload, so a retry of the dead letter hands a worker a tombstone. If anybody may retry it,
+    /// use [`fail_with`](Self::fail_with).
     pub fn fail(self, error: &'a str) -> Call<'a, bool> {
         self.failure(error, None, None)
     }

@@ -21,7 +21,7 @@ fn a_failed_claim_runs_again_and_then_never() -> anyhow::Result<()> {
     ));
     let runtime = Runtime::new()?;
     let mut client = connect(&runtime, &database)?;
-    let mut deliver = || runtime.block_on(reserve(&mut client, "order-4711", "evt-7"));
+    let mut deliver = || runtime.block_on(reserve(&mut client, "order-4711", "evt-7", b"{}"));
     let failures =
         "SELECT count(*) FROM inbox.inbox_dead_letters WHERE last_error ~ 'check constraint'";
 
