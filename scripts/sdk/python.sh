@@ -96,7 +96,10 @@ install_wheel() {
 }
 
 test_package() {
-    run_pytest sdk/python/tests --edition=inbox.sql
+    # The whole sweep takes over a minute of CPU.
+    local sample='not test_sweep or asyncpg or cancel-process'
+    ! with_repeats || sample=
+    run_pytest sdk/python/tests --edition=inbox.sql -k "$sample"
     # A contributor's pytest imports the source, which lacks inbox.sql.
     run_pytest sdk/python/tests --override-ini=pythonpath=. -k install
     ! with_repeats || run_pytest sdk/python/tests/test_{asyncio,batches,bulk,django,psycopg,sqlalchemy}.py --edition=extension
@@ -137,7 +140,8 @@ test_other_libraries() {
     # The package uses private parts of both. Django has had a pool since 5.1.
     mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
     pip_install "$folder/venv" --no-compile "${oldest[@]}"
-    ! with_repeats || run_pytest sdk/python/tests/test_{django,sqlalchemy}*.py -k 'not pool and not psycopg2'
+    ! with_repeats || run_pytest sdk/python/tests/test_{django,interruptions,open_transactions,sqlalchemy}*.py \
+        -k 'not pool and not psycopg2'
 
     # Django now takes psycopg2.
     "$folder/venv/bin/pip" uninstall --quiet --yes psycopg psycopg-binary psycopg-pool

@@ -17,7 +17,7 @@ from ._drivers.psycopg import Psycopg
 from ._message import Message
 from ._policy import Isolation
 from ._proxy import ConnectionProxy
-from ._transaction import Transaction, rollback_after_failed_commit
+from ._transaction import Transaction, refuse_foreign_transaction, rollback_after_failed_commit
 from ._values import wrong_type
 
 TEXT = types["text"].oid
@@ -54,13 +54,19 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         block = None
         with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
             try:
+                refuse_foreign_transaction(driver)
                 async with rollback_after_failed_commit(driver, deadline):
                     with driver.beginning_at(isolation), db.transaction() as block:
                         async with PsycopgTransaction(driver, deadline) as transaction:
                             yield transaction
-            except OperationalError:
-                if block is None and can_drain(self.pool, deadline):
-                    self.pool.drain()
+                    if driver.in_transaction():  # the pool's `check` has begun it, so the block was a savepoint
+                        db.commit()
+                transaction.confirm_end()
+            except BaseException as error:
+                if block is None:
+                    db.pgconn.finish()
+                    if should_drain(self.pool, error, deadline):
+                        self.pool.drain()
                 raise
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -90,15 +96,18 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         async with self.pool.connection() as db:
             try:
                 with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
-                    async with (
-                        rollback_after_failed_commit(driver, deadline),
-                        db.transaction() as block,
-                        PsycopgTransaction(driver, deadline) as transaction,
-                    ):
-                        yield transaction
-            except OperationalError:
-                if block is None and can_drain(self.pool, deadline):
-                    await self.pool.drain()
+                    refuse_foreign_transaction(driver)
+                    async with rollback_after_failed_commit(driver, deadline):
+                        async with db.transaction() as block, PsycopgTransaction(driver, deadline) as transaction:
+                            yield transaction
+                        if driver.in_transaction():  # the pool's `check` has begun it, so the block was a savepoint
+                            await db.commit()
+                    transaction.confirm_end()
+            except BaseException as error:
+                if block is None:
+                    db.pgconn.finish()
+                    if should_drain(self.pool, error, deadline):
+                        await self.pool.drain()
                 raise
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -107,12 +116,12 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         await within.execute(sql, values)
 
 
-def can_drain(pool: object, deadline: Deadline) -> bool:
+def should_drain(pool: object, error: BaseException, deadline: Deadline) -> bool:
     """If BEGIN fails at once, the connection has died in the pool, and probably the others too. Each would cost a failure.
 
     psycopg_pool can replace them all since version 3.3.
     """
-    return hasattr(pool, "drain") and not deadline.has_passed
+    return isinstance(error, OperationalError) and hasattr(pool, "drain") and not deadline.has_passed
 
 
 def decoded_row(cursor: Cursor[Any] | AsyncCursor[Any]) -> RowMaker[Sequence[Any]]:

@@ -20,7 +20,7 @@ from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation
-from ._transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
+from ._transaction import ENDED, REVOKED, Transaction, refuse_foreign_transaction, rollback_after_failed_commit
 
 T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
@@ -98,7 +98,8 @@ class Loan:
 @asynccontextmanager
 async def open_session(new_session: NewSession, connection: Connection) -> AsyncIterator[Loan]:
     """commit() raises if the transaction has ended, which the end of its block would accept in silence."""
-    session = new_session(close_resets_only=False)
+    # If a hook of the engine has used the Connection, a session would by default leave the COMMIT to that hook.
+    session = new_session(close_resets_only=False, join_transaction_mode="control_fully")
     if isinstance(session, Session):
         with session, session.begin() as root:
             yield Loan(session, root, connection)
@@ -119,6 +120,7 @@ async def begin(
     transaction = SqlalchemyTransaction(new_session, connection, deadline)
     async with AsyncExitStack() as stack:
         stack.push_async_exit(transaction.end)
+        stack.push_async_callback(transaction.discard_unless_idle)
         stack.enter_context(deadline.watch(transaction.driver.cut))
         await stack.enter_async_context(rollback_after_failed_commit(transaction.driver, deadline))
         await transaction.begin_now(isolation, is_required)  # before the session's after_begin hooks, which may run SQL
@@ -139,19 +141,26 @@ class SqlalchemyTransaction(Transaction):
         db = self.pooled.dbapi_connection if self.is_asyncpg else self.pooled.driver_connection
         self.driver = driver_class(connection.dialect.driver)(db)
         self.batch: list[tuple[Loan, AsyncExitStack]] = []
-        self.is_committed = False
+        self.has_begun = False
 
     async def run(self, function: Callable[[], T]) -> T:
         return await greenlet_spawn(function) if self.connection.dialect.is_async else function()
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
         """After a query in a hook of the engine, changing the level fails. Only the user's own option is worth that error."""
+        refuse_foreign_transaction(self.driver)
         if self.pooled.dbapi_connection.autocommit:
             await self.run(self.suspend_autocommit)
         if not self.driver.in_transaction():
             await self.driver.begin(isolation)
         elif isolation and is_required:  # a hook of the engine has run a statement
             await self.run(lambda: self.pooled.cursor().execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
+        self.has_begun = True
+
+    async def discard_unless_idle(self) -> None:
+        """SQLAlchemy has not seen an interrupted BEGIN, and its pool rolls back only the transactions that it knows of."""
+        if self.pooled.is_valid and (not self.has_begun or self.driver.in_transaction()):
+            await self.run(self.connection.invalidate)
 
     def suspend_autocommit(self) -> None:
         """Lasts until the pool has the connection back. execution_options() would forget an autocommit of connect_args."""
@@ -163,7 +172,7 @@ class SqlalchemyTransaction(Transaction):
 
     def commit(self) -> None:
         Connection._commit_impl(self.connection)
-        self.is_committed = True
+        self.confirm_end()
         self.deadline.lift()  # the handler's after_commit hooks may take long
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
@@ -207,12 +216,12 @@ class SqlalchemyTransaction(Transaction):
 
     async def end(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
         """Lets each session of a batch end as the transaction has. It only logs the error of a hook after the commit."""
-        is_from_hook = self.is_committed and isinstance(error, Exception)
+        is_from_hook = self.has_ended and isinstance(error, Exception)
         if error and is_from_hook:
             log_callback(self.deadline.consumer, self.loan.message, error)
         for loan, stack in self.batch:
             try:
-                if self.is_committed:
+                if self.has_ended:
                     await stack.aclose()
                 else:  # the end of its block would only close a flushed session, without its after_rollback hooks
                     await self.run(loan.root.session.rollback)

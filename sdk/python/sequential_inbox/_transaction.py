@@ -18,12 +18,15 @@ Arguments = Mapping[str, object]
 
 REVOKED = "the handler has ended, so its connection can no longer be used"
 ENDED = "the inbox's transaction or its session has ended: a handler must not commit or roll back, but it can use savepoints"
+FOREIGN = "the pool has handed out a connection inside a transaction that the inbox cannot commit"
+NOT_COMMITTED = "the transaction was not committed: a handler or a hook may have left a savepoint open, or closed the connection"
 
 
 class Transaction(ABC):
     deadline: Deadline
     driver: Driver
     is_outermost = True  # false for a savepoint in the transaction of a test
+    has_ended = False  # only confirm_end() sets it
 
     @abstractmethod
     async def query(self, sql: str, values: Arguments) -> Sequence[Sequence[Any]]:
@@ -42,9 +45,21 @@ class Transaction(ABC):
         """Returns false if the driver knows, without asking the server, that a handler has ended or aborted it."""
         return self.driver.is_intact()
 
+    def confirm_end(self) -> None:
+        """Follows the commit, which may only have released a savepoint. Call it before others can use the connection."""
+        if self.driver.in_transaction():
+            raise ConnectionError(NOT_COMMITTED)
+        self.has_ended = True
+
     @abstractmethod
     async def abort(self) -> None:
         """Cancels the running statement and closes the connection, even while the handler is using it."""
+
+
+def refuse_foreign_transaction(driver: Driver) -> None:
+    """Not every open transaction is refused, because a hook of the pool that runs a statement begins one at each checkout."""
+    if driver.in_transaction() and not driver.can_commit():
+        raise ConnectionError(FOREIGN)
 
 
 @asynccontextmanager
@@ -76,7 +91,8 @@ class Transactions(Policy[Handler], ABC):
     def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
-        It has the deadline watch the connection, and commits within rollback_after_failed_commit().
+        It has the deadline watch the connection, commits within rollback_after_failed_commit(), and calls confirm_end().
+        It never leaves the connection to its next user inside the transaction.
         """
 
     def _semaphore(self) -> Semaphore:
@@ -93,7 +109,10 @@ class Transactions(Policy[Handler], ABC):
     async def _transaction(
         self, deadline: Deadline, isolation: Isolation | None = None, is_local: bool = False
     ) -> AsyncIterator[Transaction]:
-        """Raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback."""
+        """Ends without an error only if the top-level transaction has committed, except in a TestCase of Django (W5).
+
+        It raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback.
+        """
         failure, commits = None, None if is_local else commits_of(self._pool_key())
         if commits:  # or a handler would run in vain
             await commits.await_turn(self._style)
@@ -101,6 +120,8 @@ class Transactions(Policy[Handler], ABC):
             async with self._begin(deadline, isolation) as transaction:
                 try:
                     yield transaction
+                    if not transaction.is_intact():  # psycopg and Django would skip the COMMIT in silence
+                        raise ConnectionError(NOT_COMMITTED)
                     is_trial = commits is not None and await commits.await_turn(self._style, takes_it=True)
                 except BaseException as error:
                     failure = error
@@ -117,6 +138,8 @@ class Transactions(Policy[Handler], ABC):
                 raise
         if failure is not None:
             raise failure
+        if transaction.is_outermost and not transaction.has_ended:
+            raise ConnectionError(NOT_COMMITTED)
         if commits:
             commits.misses = 0
 

@@ -92,7 +92,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        db = connections[DEFAULT_DB_ALIAS]
+        db, own = connections[DEFAULT_DB_ALIAS], None
         try:
             db.ensure_connection()
             if (is_outermost := not db.in_atomic_block) and not db.get_autocommit():
@@ -102,6 +102,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                 atomic.enter_context(transaction.atomic(durable=True))
                 own = _DjangoTransaction(db, atomic, deadline, is_outermost)
                 if is_outermost:  # otherwise, this is a savepoint in a TestCase
+                    db.on_commit(own.confirm_end)
                     db.on_commit(deadline.lift)  # the handler's callbacks may take long
                     await own.driver.begin(isolation)
                 elif isolation and isolation == self.isolation:
@@ -111,6 +112,8 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                     async with rollback_after_failed_commit(own.driver, deadline):
                         atomic.close()
         finally:
+            if own and own.is_left_open():
+                await own.abort()
             # Django replaces a dead connection, and returns one to its pool, only at the end of a request.
             if not db.in_atomic_block and db.connection and (db.connection.closed or getattr(db, "pool", None)):
                 db.close()
@@ -179,6 +182,12 @@ class _DjangoTransaction(Transaction):
 
     def is_intact(self) -> bool:
         return not self.db.needs_rollback and self.driver.is_intact()
+
+    def is_left_open(self) -> bool:
+        """If a handler has not left one of its atomic blocks, the end of ours has only ended that savepoint."""
+        if self.has_ended or self.is_aborted or not self.is_outermost:
+            return False
+        return self.db.in_atomic_block or (self.db.connection is not None and self.driver.in_transaction())
 
     async def abort(self) -> None:
         # The old connection stays in its atomic block for ever, where Django does not reconnect. This thread gets another.

@@ -1,64 +1,22 @@
 """Counts the round trips of each driver, on a relay between it and the server."""
 
-import os
-import re
-import socket
-import threading
 from collections.abc import Iterator
-from contextlib import suppress
 from unittest.mock import patch
 
-from django.db import connection
 from psycopg import OperationalError, connect
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, install
 
 from conftest import INBOX_SQL
+from relay import Relay, relayed
 from stacks import NAMES, started
-from support import execute, last_error, ledger, messages, observer
-
-
-class Relay:
-    """A round trip begins when the client sends after the server has. It swallows one BEGIN if asked to."""
-
-    def __init__(self, listener: socket.socket) -> None:
-        self.listener, self.server = listener, (observer().info.host, observer().info.port)
-        self.trips, self.has_answer, self.swallows_begin = 0, True, False
-        self.commands: list[bytes] = []
-
-    def accept(self) -> None:
-        with suppress(OSError):
-            while client := self.listener.accept()[0]:
-                if self.server[0].startswith("/"):
-                    (server := socket.socket(socket.AF_UNIX)).connect(f"{self.server[0]}/.s.PGSQL.{self.server[1]}")
-                else:
-                    server = socket.create_connection(self.server)
-                for arguments in (client, server, True), (server, client, False):
-                    threading.Thread(target=self.copy, args=arguments, daemon=True).start()
-
-    def copy(self, source: socket.socket, target: socket.socket, is_request: bool) -> None:
-        with source, suppress(OSError):
-            while data := source.recv(65_536):
-                self.trips += is_request and self.has_answer
-                self.has_answer = not is_request
-                if is_request:
-                    self.commands += re.findall(b"(BEGIN|COMMIT|ROLLBACK)(?: ISOLATION[^;\0]*)?;?\0", data)
-                if self.swallows_begin and b"BEGIN" in data:
-                    self.swallows_begin = False
-                else:
-                    target.sendall(data)
-            target.shutdown(socket.SHUT_RDWR)
+from support import execute, last_error, ledger, messages
 
 
 @fixture
 def relay() -> Iterator[Relay]:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=(it := Relay(listener)).accept, daemon=True).start()
-        connection.close()
-        with patch.dict(os.environ, PGHOST="127.0.0.1", PGPORT=str(listener.getsockname()[1]), PGSSLMODE="disable"):
-            yield it
-        connection.close()
-        listener.shutdown(socket.SHUT_RDWR)
+    with relayed() as it:
+        yield it
 
 
 @mark.parametrize("name", NAMES)

@@ -22,10 +22,15 @@ class Asyncpg:
         own = self.adapter.isolation_level
         self.adapter.isolation_level = isolation.replace(" ", "_") if isolation else own
         try:
-            with suppress(Exception):
-                await self.adapter._start_transaction()
+            await self.adapter._start_transaction()
+        except Exception:
+            if not self.db.is_closed():  # asyncpg would make savepoints of all later transactions, which commit nothing
+                raise
         finally:
             self.adapter.isolation_level = own
+
+    def can_commit(self) -> bool:
+        return self.db._top_xact is not None and self.db._top_xact is self.adapter._transaction
 
     async def send_rollback(self) -> None:
         await self.db.execute("ROLLBACK")

@@ -19,8 +19,12 @@ class Driver(Protocol):
     async def begin(self, isolation: Isolation | None) -> None:
         """Sends the BEGIN that the driver would send before the first statement, if it can.
 
-        If the connection is dead, that statement fails too, and with an error that the ORM has seen.
+        If the connection is dead, that statement fails too, and with an error that the ORM has seen. If this
+        raises, the connection's state is unknown, and the caller must discard it.
         """
+
+    def can_commit(self) -> bool:
+        """Returns whether a commit would end the open transaction, which was there before our BEGIN."""
 
     async def send_rollback(self) -> None:
         """Sends a ROLLBACK and no BEGIN, although the driver knows of no transaction."""

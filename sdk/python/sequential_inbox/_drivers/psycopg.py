@@ -42,6 +42,9 @@ class Psycopg:
         with suppress(Error), self.beginning_at(isolation):
             await self.run(self.db._start_query())
 
+    def can_commit(self) -> bool:
+        return self.is_intact() and not self.db._num_transactions  # the open blocks of transaction()
+
     async def send_rollback(self) -> None:
         await self.run(self.db._exec_command(b"ROLLBACK"))
 

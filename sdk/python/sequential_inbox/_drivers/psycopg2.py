@@ -24,6 +24,9 @@ class Psycopg2:
             with suppress(Error), self.db.cursor() as cursor:
                 cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
 
+    def can_commit(self) -> bool:
+        return self.is_intact()
+
     async def send_rollback(self) -> None:
         own, self.db.autocommit = self.db.autocommit, True
         try:
