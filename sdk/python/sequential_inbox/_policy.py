@@ -11,6 +11,7 @@ from ._values import NOT_TEXT, wrong_type
 
 Handler = TypeVar("Handler", bound=Callable[..., object])
 Database = TypeVar("Database")  # the connection or session; Django's handlers get none
+Owner = TypeVar("Owner")  # of a method
 Result = TypeVar("Result")
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 
@@ -18,15 +19,19 @@ MAX_MESSAGES = 10_000  # of a poll or a batch
 DEFAULT_LIST_SIZE = 500
 
 
+# Any is a message or a list. With a union, a variable that has held the result could not take an ordinary handler.
 @overload
-def bulk(handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Message], Result]: ...
+def bulk(handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Any], Result]: ...
 @overload
-def bulk(handle: Callable[[list[Message]], Result]) -> Callable[[Message], Result]: ...
+def bulk(handle: Callable[[list[Message]], Result]) -> Callable[[Any], Result]: ...
+@overload
+def bulk(handle: Callable[[Owner, Database, list[Message]], Result]) -> Callable[[Owner, Database, Any], Result]: ...
 def bulk(handle: Callable[..., Result]) -> Callable[..., Result]:
     """Makes a consumer call `handle` with a list of up to `batch_size` messages, by default 500, in one transaction.
 
     The list is in order and never empty, and can have several messages of one context. If the handler raises, the list
     is rolled back and split, until the bad message runs by itself. Apply decorators to `handle`, and not to the result.
+    You can call the result yourself, with a message or a list.
     """
     return Bulk(unwrap_bulk(handle))
 
@@ -38,7 +43,19 @@ class Bulk:
     handle_list: Callable[..., object]
 
     def __call__(self, *arguments: Any) -> Any:
-        return self.handle_list(*arguments[:-1], [arguments[-1]])
+        *others, given = arguments
+        return self.handle_list(*others, list(given) if isinstance(given, list | tuple) else [given])
+
+    def __get__(self, instance: object, owner: type | None = None) -> "Bulk":
+        handle: Any = self.handle_list
+        return Bulk(handle.__get__(instance, owner)) if is_unbound_method(handle) else self
+
+
+def is_unbound_method(handle: object) -> bool:
+    """Goes by the first parameter's name, because a class can also keep a plain function: `handle = bulk(reserve_all)`."""
+    if inspect.isfunction(handle):
+        return next(iter(inspect.signature(handle).parameters), None) in ("self", "cls")
+    return isinstance(handle, classmethod)
 
 
 def unwrap_bulk(handle: Callable[..., object]) -> Callable[..., object]:

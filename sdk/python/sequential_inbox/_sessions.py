@@ -174,6 +174,22 @@ class SqlalchemyTransaction(Transaction):
         Connection._commit_impl(self.connection)
         self.confirm_end()
         self.deadline.lift()  # the handler's after_commit hooks may take long
+        if self.loan.message is None:
+            self.isolate_hooks(self.loan.root.session.dispatch)
+
+    def isolate_hooks(self, dispatch: Any) -> None:
+        """SQLAlchemy stops at the first after_commit hook that fails, but those of a list may belong to other messages."""
+
+        def run_each(session: Session) -> None:
+            dispatch.after_commit = hooks
+            for hook in list(hooks):
+                try:
+                    hook(session)
+                except Exception as error:
+                    log_callback(self.deadline.consumer, None, error)
+
+        if hooks := dispatch.after_commit:
+            dispatch.after_commit = run_each
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, *values), values).all())

@@ -153,11 +153,13 @@ class _DjangoTransaction(Transaction):
 
     def run_callbacks(self, message: _message.Message | None, callbacks: Sequence[Any]) -> None:
         """Runs one handler's callbacks. Django would raise their error, and drop the other callbacks of a batch."""
-        try:
-            for _, callback, is_robust in callbacks:
+        for _, callback, is_robust in callbacks:
+            try:
                 self.db.on_commit(callback, is_robust)  # after the commit, this runs it at once
-        except Exception as error:
-            log_callback(self.deadline.consumer, message, error)
+            except Exception as error:
+                log_callback(self.deadline.consumer, message, error)
+                if message:  # in a list, the later callbacks may belong to other messages
+                    return
 
     @contextmanager
     def share_connections(self) -> Iterator[None]:

@@ -2,14 +2,16 @@
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from psycopg import AsyncConnection, Connection
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
-from pytest import mark, raises
+from pytest import LogCaptureFixture, mark, raises
 from sequential_inbox import AsyncConsumer, Consumer, Message, bulk
+from sqlalchemy import event
 
-from stacks import NAMES, started
+from stacks import NAMES, SQLALCHEMY, started
 from support import book, ledger, messages, transactions
 
 closed_pool: ConnectionPool[Any] = ConnectionPool(open=False)
@@ -21,6 +23,30 @@ def ignore(db: Connection, given: list[Message]) -> None:
 
 async def ignore_async(db: AsyncConnection, given: list[Message]) -> None:
     pass
+
+
+@bulk
+def book_all(db: Connection, given: list[Message]) -> None:
+    for it in given:
+        book(db, it)
+
+
+class Books:
+    function = book_all
+
+    @bulk
+    def method(self, db: Connection, given: list[Message]) -> None:
+        self.static_method(db, given)
+
+    @bulk
+    @classmethod
+    def class_method(cls, db: Connection, given: list[Message]) -> None:
+        cls.static_method(db, given)
+
+    @bulk
+    @staticmethod
+    def static_method(db: Connection, given: list[Message]) -> None:
+        book_all(db, given)
 
 
 @mark.parametrize("name", NAMES)
@@ -62,6 +88,39 @@ def test_a_wrapper_around_a_bulk_handler_gives_it_lists_of_one() -> None:
     assert bulk(list[Message].copy)(Message("m")) == [Message("m")]
 
 
+def test_a_dispatcher_can_pass_its_list_to_a_bulk_handler() -> None:
+    with started("pool") as stack:
+        consumer = Consumer(stack.source, "plain", bulk(lambda db, given: book_all(db, given)))
+        assert consumer.process_batch(messages()) == ["processed"] * 4
+    assert (ledger(), transactions()) == (list("abcd"), 1)
+
+
+@mark.parametrize("member", ["method", "class_method", "static_method", "function"])
+def test_a_member_of_a_class_gets_lists(member: str) -> None:
+    with started("pool") as stack:
+        assert Consumer(stack.source, "plain", getattr(Books(), member)).process_batch(messages()) == ["processed"] * 4
+    assert (ledger(), transactions()) == (list("abcd"), 1)
+
+
+@mark.parametrize("name", ["django", *SQLALCHEMY])
+def test_a_callback_that_fails_stops_no_other_of_its_list(name: str, caplog: LogCaptureFixture) -> None:
+    def callback(message: Message, *_: object) -> None:
+        called.append(message.id)
+        assert message.id != "b"
+
+    async def handle(db: Any, given: list[Message]) -> None:
+        for it in given:
+            if name == "django":
+                db.on_commit(partial(callback, it))
+            else:
+                event.listen(getattr(db, "sync_session", db), "after_commit", partial(callback, it))
+
+    called: list[str | None] = []
+    with started(name) as stack:
+        assert stack.run(stack.bulk_consumer("plain", handle).process_batch(messages())) == ["processed"] * 4
+    assert called == list("abcd") and caplog.text.count("a callback has failed") == 1
+
+
 def test_a_wrong_handler_is_refused() -> None:
     def generator(db: Connection, given: list[Message]) -> Iterator[None]:
         yield
@@ -75,6 +134,7 @@ def test_a_wrong_handler_is_refused() -> None:
 def check_types(async_pool: AsyncConnectionPool) -> None:
     """Only mypy reads this function. With --strict, it fails if an ignored error is not there."""
     AsyncConsumer(async_pool, "plain", bulk(ignore_async))
+    Consumer(closed_pool, "plain", Books().method)
     AsyncConsumer(async_pool, "plain", bulk(ignore))  # type: ignore[arg-type]
     Consumer(closed_pool, "plain", bulk(book))  # type: ignore[arg-type]
     Consumer(closed_pool, "plain", ignore)  # type: ignore[arg-type]
