@@ -20,6 +20,7 @@ FALLS_TO_LOG = 3
 SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
 
 Single = Callable[[Delivery], Awaitable[Outcome]]
+NextTurn = Callable[[], Awaitable[bool]]  # waits between two steps, and returns false to stop
 
 log = logging.getLogger("sequential_inbox")
 
@@ -36,10 +37,12 @@ class Batches:
         self.outcomes: list[Outcome] = []  # of run(), also if it is stopped or raises
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
 
-    async def run(self, is_stopped: Callable[[], bool] = lambda: False) -> list[Outcome]:
+    async def run(self, next_turn: NextTurn | None = None) -> list[Outcome]:
         try:
-            while self.todo and not is_stopped():
+            while self.todo:
                 self.outcomes += [outcome for _, outcome in await self.step()]
+                if self.todo and next_turn and not await next_turn():
+                    break
         finally:
             if self.exit:  # a signal handler may have raised it
                 raise self.exit

@@ -3,9 +3,11 @@
 import math
 from collections import defaultdict, deque
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
+from ._batches import NextTurn
 from ._errors import got_no_connection
 from ._lists import lists_or_batches
 from ._message import Outcome
@@ -35,8 +37,13 @@ class ConcurrentCall:
         if (tasks := self.count_tasks(semaphore)) > 1:
             return await self.run_side_by_side(semaphore, tasks)
         with Permit(semaphore) as permit:
-            await permit.wait(consumer._style, consumer._style.event())
-            return await in_turn.run()
+            await permit.wait(consumer._style, wake := consumer._style.event())
+            return await in_turn.run(partial(self.next_turn, permit, wake))
+
+    async def next_turn(self, permit: Permit, wake: Event) -> bool:
+        """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
+        permit.queue_again()
+        return await permit.wait(self.consumer._style, wake, lambda: not self.errors)
 
     def count_tasks(self, semaphore: Semaphore) -> int:
         if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
@@ -91,18 +98,19 @@ class ConcurrentCall:
             while has_connection and self.has_work():
                 with Permit(semaphore) as permit:
                     if await permit.wait(self.consumer._style, wake, self.has_work):
-                        has_connection = await self.run_share(self.take_share(min(self.size.messages(), even_share)))
+                        share = self.take_share(min(self.size.messages(), even_share))
+                        has_connection = await self.run_share(share, partial(self.next_turn, permit, wake))
         except BaseException as error:  # the wait was cancelled
             self.errors.append(error)
         finally:
             self.wake_tasks()
             self.consumer._style.close_connections()
 
-    async def run_share(self, share: list[int]) -> bool:
+    async def run_share(self, share: list[int], next_turn: NextTurn) -> bool:
         """Returns false if it has got no connection, and has handed the rest of the share to the other tasks."""
         batches = lists_or_batches(self.consumer, self.size, (self.deliveries[it] for it in share), self.consumer._deliver)
         try:
-            await batches.run(lambda: bool(self.errors))
+            await batches.run(next_turn)
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             if isinstance(error, Exception) and got_no_connection(error):
                 self.refusals.append(error)

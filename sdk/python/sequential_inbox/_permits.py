@@ -1,8 +1,8 @@
 """A fair semaphore for each pool, which the tasks of process_batch() and the workers of all its consumers share (W42).
 
 Without it, they could hold all connections, and a handler that needs a second one would wait until the pool's timeout.
-The semaphore is a queue whose first `limit` entries are granted. Threads need no lock, because each access to the
-queue is one atomic operation.
+The semaphore is a queue whose first `limit` entries are granted, not counting workers beyond their own limit. A release
+admits at most one entry, so it displaces none. Threads need no lock, because each access to the queue is atomic.
 """
 
 import math
@@ -24,7 +24,15 @@ class Semaphore:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
 
     def granted(self) -> "list[Permit]":
-        return list(self.queue)[: self.limit]
+        """Workers never get the last of several permits, or their long jobs would stop the broker's loop."""
+        queue, limit = list(self.queue), self.limit
+        if limit is None:
+            return queue
+        surplus = set([it for it in queue if it.is_for_worker][max(limit - 1, 1) :])
+        return [it for it in queue if it not in surplus][:limit]
+
+    def is_contended(self) -> bool:
+        return len(self.queue) > (self.limit or math.inf)
 
     def is_held_by_caller(self) -> bool:
         """A handler that waited for a second permit could wait for ever."""
@@ -34,8 +42,8 @@ class Semaphore:
 class Permit:
     """Queues when it is created. Release it, whether it was granted or not."""
 
-    def __init__(self, semaphore: Semaphore) -> None:
-        self.semaphore = semaphore
+    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False) -> None:
+        self.semaphore, self.is_for_worker = semaphore, is_for_worker
         self.wake: Event | None = None  # only during wait()
         semaphore.queue[self] = None
 
@@ -50,6 +58,12 @@ class Permit:
             wake.clear()
         self.wake = None
         return is_wanted
+
+    def queue_again(self) -> None:
+        """Lets those that wait go first. Call wait() afterwards."""
+        if self.semaphore.is_contended():
+            self.release()
+            self.semaphore.queue[self] = None
 
     def __enter__(self) -> Self:
         """Encloses the handlers that run under this permit, and releases it afterwards."""

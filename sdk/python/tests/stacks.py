@@ -7,6 +7,7 @@ import asyncio
 import inspect
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Any
@@ -54,6 +55,15 @@ class Stack:
         if not inspect.iscoroutine(result):
             return result
         return self.runner.run(result) if self.runner else finish(result)
+
+    def run_together(self, *coroutines: Awaitable[None]) -> None:
+        async def gather() -> None:
+            await asyncio.gather(*coroutines)
+
+        if self.runner:
+            return self.runner.run(gather())
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self.run, coroutines))
 
     def adapt(self, handle: Callable[..., Awaitable[object]]) -> Callable[..., object]:
         return handle if self.runner else lambda *it: self.run(handle(*it))

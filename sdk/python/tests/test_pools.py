@@ -11,7 +11,7 @@ from pytest import mark, raises
 from sequential_inbox import Message
 from sequential_inbox._permits import Permit, Semaphore
 
-from stacks import settled, started
+from stacks import NAMES, settled, started
 from support import NEVER, PATIENCE, ledger, messages, stored, until, value
 
 LIMIT = timedelta(seconds=PATIENCE)
@@ -24,6 +24,99 @@ def test_permits_are_granted_in_order() -> None:
     assert semaphore.granted() == [first, second]
     first.release()
     assert not Permit(semaphore).is_granted() and semaphore.granted() == [second, fourth]
+
+
+def test_a_worker_beyond_the_limit_holds_up_no_task_and_keeps_its_place() -> None:
+    (semaphore := Semaphore()).fit(3)
+    busy, waiting, task, _ = (Permit(semaphore, is_for_worker=it) for it in (True, True, False, False))
+    assert semaphore.granted() == [busy, task]
+    busy.release()
+    assert semaphore.granted() == [waiting, task]
+
+
+@mark.parametrize("name", [it for it in NAMES if it != "django"])
+def test_a_small_pool_keeps_a_connection_for_a_handler_that_puts(name: str) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        tasks.add(asyncio.current_task() if stack.runner else threading.current_thread())
+        await stack.until(lambda: len(tasks) >= 2)
+        await settled(stack.consumer("next", handle).put(message))
+
+    tasks: set[object] = set()
+    with started(name, 3) as stack:
+        assert stack.run(stack.consumer("plain", handle, concurrency=16).process_batch(messages())) == ["processed"] * 4
+    assert len(tasks) == 2
+
+
+@mark.parametrize("name", ["pool", "async_pool"])
+@mark.parametrize("contexts", ["a", "ab"])
+def test_a_small_pool_keeps_the_connections_of_the_workers(name: str, contexts: str) -> None:
+    """The loop has all permits when a worker asks for one. Each context's second message waits for that worker's."""
+
+    async def handle(db: Any, message: Message) -> None:
+        begun.add(message.id)
+        if message.position == 1:
+            await stack.until(lambda: has_asked.is_set() or len(loop._semaphore().queue) > len(contexts))
+            has_asked.set()
+        else:
+            await stack.until(has_worked.is_set)
+
+    async def handle_stored(db: Any, message: Message) -> None:
+        has_worked.set()
+
+    async def work() -> None:
+        await stack.until(lambda: len(begun) == len(contexts))
+        await settled(other.work(2, stop=has_worked))
+
+    async def receive() -> None:
+        given = [Message(f"{it}{position}", it, position=position) for it in contexts for position in (1, 2)]
+        assert set(await settled(loop.process_batch(given))) == {"processed"}
+
+    begun: set[str | None] = set()
+    has_asked, has_worked = threading.Event(), threading.Event()
+    with started(name, len(contexts) + 1) as stack:
+        loop, other = stack.consumer("steps", handle, concurrency=16), stack.consumer("other", handle_stored)
+        stack.run(other.put(Message("quick")))
+        stack.run_together(work(), receive())
+
+
+@mark.parametrize("name", ["pool", "async_pool"])
+def test_workers_with_long_jobs_leave_the_loop_a_turn(name: str) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        if message.id in list("abcd"):
+            begun.add(message.id)
+            await stack.until(stop.is_set)
+
+    async def work() -> None:
+        await settled(consumer.work(4, stop))
+
+    async def receive() -> None:
+        try:
+            await stack.until(lambda: len(begun) >= 3)
+            assert await settled(consumer.process_batch(messages("xyz"))) == ["processed"] * 3
+            assert len(begun) == 3
+        finally:
+            stop.set()
+
+    begun: set[str | None] = set()
+    stop = threading.Event()
+    with started(name, 5) as stack:
+        consumer = stack.consumer("plain", handle, concurrency=16, lease=NEVER)
+        for it in messages():
+            stack.run(consumer.put(it))
+        stack.run_together(work(), receive())
+
+
+@mark.parametrize("name", ["pool", "async_pool"])
+def test_a_call_in_a_handler_keeps_its_concurrency_on_another_pool(name: str) -> None:
+    async def meet(db: Any, message: Message) -> None:
+        both.wait()
+
+    async def handle(db: Any, message: Message) -> None:
+        assert other.consumer("inner", meet, concurrency=2).process_batch(messages("xy")) == ["processed"] * 2
+
+    both = threading.Barrier(2, timeout=PATIENCE)
+    with started("pool", 3) as other, started(name, 3) as stack:
+        assert stack.run(stack.consumer("plain", handle, concurrency=2).process_batch(messages("a"))) == ["processed"]
 
 
 def test_idle_workers_leave_the_tasks_all_connections_but_one() -> None:
