@@ -4,21 +4,36 @@ import logging
 import math
 from collections.abc import Iterable
 from itertools import compress
+from operator import attrgetter
 from typing import Any
 
 from ._batch_size import BatchSize
 from ._batches import Batches, Single, arrays, within_payload_limit
-from ._errors import sqlstate
-from ._message import Outcome
-from ._processor import Delivery, Processor, Stage, is_blameless
+from ._errors import decision, sqlstate
+from ._message import Message, Outcome
+from ._processor import Delivery, Processor, Search, Stage, is_blameless
 from ._telemetry import Ending
 
 PARTS = 8
+MAX_HINTS = 2  # if every message fails, more would take each over twice as often as a search without hints
 
 log = logging.getLogger("sequential_inbox")
 
 
 class Lists(Batches):
+    async def step(self) -> list[tuple[Delivery, Outcome]]:
+        finished = await super().step()
+        for delivery, outcome in finished:
+            if delivery.search and outcome in ("processed", "not_taken"):
+                self.count_success(delivery.search)
+        return finished
+
+    def count_success(self, search: Search) -> None:
+        """Warns once for each reason, so that a chance deadlock does not use up the warning about a handler's bug."""
+        search.left -= 1
+        if search.left == 0 and self.consumer._vain_searches.setdefault(search.reason, search) is search:
+            log.warning("%s: lists fail although each of their messages succeeds: %s", self.consumer.name, search.reason)
+
     def next_group(self) -> list[Delivery]:
         group = self.leading()
         end = next((index + 1 for index, it in enumerate(group) if it.ends_part), len(group))
@@ -48,11 +63,11 @@ class Lists(Batches):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error
+            reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
                 probe_outage(group)
             else:
-                split(group)
-            reason = sqlstate(error) or type(error).__name__
+                split(group, named_index(group, error), Search(reason, len(group)))
             log.info("%s: a list of %d messages is rolled back after %s", consumer.name, len(group), reason)
             return []
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
@@ -60,10 +75,34 @@ class Lists(Batches):
         return outcomes
 
 
-def split(group: list[Delivery]) -> None:
-    length = math.ceil(len(group) / PARTS)
-    for it in *group[length - 1 :: length], group[-1]:
+def named_index(group: list[Delivery], error: BaseException) -> int | None:
+    """Finds the message that the error is about. It compares values, because the handler may have got a copy."""
+    request = decision(error)
+    if request is None or not isinstance(request._about, Message):
+        return None
+    key = attrgetter("id", "type", "context")
+    return next((index for index, it in enumerate(group) if key(it.message) == key(request._about)), None)
+
+
+def split(group: list[Delivery], named: int | None, search: Search) -> None:
+    """A hint makes three parts: the messages before the named one, that one, and the rest.
+
+    If many messages fail, each hint would take the whole rest again, at a quadratic cost. After MAX_HINTS, the list is
+    therefore also split into equal parts, and each of those may follow one more.
+    """
+    ends, hints = [group[-1]], group[0].hints
+    if named is not None:
+        ends += group[max(named - 1, 0) : named + 1]
+    if named is not None and hints < MAX_HINTS:
+        hints += 1
+    else:
+        length = math.ceil(len(group) / PARTS)
+        ends += group[length - 1 :: length]
+        hints = min(hints, MAX_HINTS - 1)
+    for it in ends:
         it.ends_part = True
+    for it in group:
+        it.hints, it.search = hints, search
 
 
 def probe_outage(group: list[Delivery]) -> None:

@@ -70,17 +70,29 @@ def decoded(value: object) -> object:
 
 
 class Permanent(Exception):
-    """Raise it in a handler to dead-letter the message at once."""
+    """Raise it in a handler to dead-letter the message at once.
+
+    In a bulk handler, `about` names the bad message. That is only a hint, which shortens the search of the list.
+    """
+
+    _about: Message | None = None  # a subclass need not call __init__()
+
+    def __init__(self, *args: object, about: Message | None = None, **kwargs: object) -> None:
+        super().__init__(*args, **kwargs)  # another base of a subclass may take keywords
+        self._about = about
 
 
 class Postpone(Exception):
     """Raise it in a handler to get the message again after `delay`. That uses no attempt, and its context waits.
 
-    A number means seconds. The message waits at least 100 ms.
+    A number means seconds. The message waits at least 100 ms. `about` is the same hint as in Permanent.
     """
 
-    def __init__(self, delay: timedelta | float) -> None:
+    _about: Message | None = None
+
+    def __init__(self, delay: timedelta | float, *, about: Message | None = None) -> None:
         super().__init__(delay)
+        self._about = about
         if isinstance(delay, bool) or not isinstance(delay, timedelta | int | float):
             raise TypeError(f"the delay must be a timedelta or a number of seconds, not {type(delay).__name__}")
         seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay

@@ -33,6 +33,14 @@ log = logging.getLogger("sequential_inbox")
 
 
 @dataclass
+class Search:
+    """The search for the bad message of a failed list."""
+
+    reason: str  # the SQLSTATE, or the error's class
+    left: int  # the messages that have not succeeded since
+
+
+@dataclass
 class Delivery:
     """A message whose values are checked."""
 
@@ -41,6 +49,8 @@ class Delivery:
     is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
     runs_by_itself: bool  # and not in a batch or a list
     ends_part: bool = False  # of a failed list, so that no list reaches beyond this message
+    hints: int = 0  # how many have divided its lists without a split into equal parts
+    search: Search | None = None  # of its last failed list
     has_met_outage: bool = False  # in a list
     has_other_tasks: bool = False  # of the same process_batch()
 
@@ -64,6 +74,7 @@ class Processor(HandlerRunner[Handler]):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()  # by the object's identity
+        self._vain_searches: dict[str, Search] = {}  # the first that has found no bad message, for each reason
 
     def _prepare(self, given: Message) -> Delivery:
         message = as_stored(given)

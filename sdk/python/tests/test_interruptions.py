@@ -76,9 +76,9 @@ class Interruptions:
 
     def run(self, action: Callable[[], object]) -> None:
         """With asyncio, it also waits for the callbacks and the timers that the action makes due."""
-        if self.loop:
-            self.loop.call_soon_threadsafe(action)
-            self.loop.call_soon_threadsafe(self.loop.call_later, 0, self.happened.release)
+        if loop := self.loop:
+            loop.call_soon_threadsafe(action)
+            loop.call_soon_threadsafe(lambda: loop.call_later(0, self.happened.release))
             assert self.happened.acquire(timeout=PATIENCE)
         else:
             action()

@@ -223,6 +223,12 @@ class Driver(ABC):
                 os.kill(os.getpid(), signal.SIGKILL)
             case "permanent":
                 raise Permanent("the handler refused")
+            case "permanent_about":
+                raise Permanent("the handler refused", about=it)
+            case "permanent_about_stranger":
+                raise Permanent("the handler refused", about=Message("stranger"))
+            case "postpone_about":
+                raise RuntimeError from Postpone(HOUR, about=it)
             case "wrapped_permanent":
                 raise RuntimeError from Permanent("the handler refused")
             case "wrapped_postpone":
