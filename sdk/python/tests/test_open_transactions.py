@@ -42,9 +42,11 @@ def test_the_check_of_a_pool_can_begin_the_transaction(name: str) -> None:
 def test_a_pool_that_commits_nothing_loses_nothing(name: str) -> None:
     with started(name) as stack:
         stack.run((db := stack.run(stack.source.getconn())).execute("SELECT 1"))
-        with patch.object(stack.source, "connection", lambda: nullcontext(db)):
-            check_commits(stack)
-        stack.run(stack.source.putconn(db))
+        try:
+            with patch.object(stack.source, "connection", lambda: nullcontext(db)):
+                check_commits(stack)
+        finally:
+            stack.run(stack.source.putconn(db))
 
 
 @mark.parametrize("name", SQLALCHEMY)
