@@ -10,7 +10,7 @@ from typing import Any
 from ._batch_size import SMALLEST, BatchSize
 from ._errors import sqlstate
 from ._message import Outcome
-from ._processor import Delivery, Processor
+from ._processor import Job, Processor
 from ._telemetry import Span, with_trace
 from ._transaction import Arguments, Transaction
 from ._values import content, payload_size
@@ -19,7 +19,7 @@ MAX_PAYLOAD_BYTES = 4 * 2**20
 FALLS_TO_LOG = 3
 SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
 
-Single = Callable[[Delivery], Awaitable[Outcome]]
+Single = Callable[[Job], Awaitable[Outcome]]
 NextTurn = Callable[[], Awaitable[bool]]  # waits between two steps, and returns false to stop
 
 log = logging.getLogger("sequential_inbox")
@@ -32,7 +32,7 @@ class Unfit(Exception):
 class Batches:
     """Works through a list of messages. `process` runs one by itself."""
 
-    def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Delivery], process: Single) -> None:
+    def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> None:
         self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
         self.outcomes: list[Outcome] = []  # of run(), also if it is stopped or raises
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
@@ -48,7 +48,7 @@ class Batches:
                 raise self.exit
         return self.outcomes
 
-    async def step(self) -> list[tuple[Delivery, Outcome]]:
+    async def step(self) -> list[tuple[Job, Outcome]]:
         """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
         group = self.next_group()
         outcomes = await self.run_together(group) if group else [await self.run_single(self.todo[0])]
@@ -56,36 +56,36 @@ class Batches:
 
     def is_searching(self) -> bool:
         """Returns whether a failed transaction has left messages whose outcome is still open."""
-        return any(it.runs_by_itself or it.ends_part for it in self.todo)
+        return any(it.runs_alone or it.ends_part for it in self.todo)
 
-    def leading(self) -> list[Delivery]:
-        return list(takewhile(lambda it: not it.runs_by_itself, islice(self.todo, self.size.messages())))
+    def leading(self) -> list[Job]:
+        return list(takewhile(lambda it: not it.runs_alone, islice(self.todo, self.size.messages())))
 
-    def next_group(self) -> list[Delivery]:
+    def next_group(self) -> list[Job]:
         """Returns the messages that share the next transaction, or none if the next message runs by itself."""
         group = self.leading()
         if len(group) >= SMALLEST:
             group = within_payload_limit(group)
         return group if len(group) >= SMALLEST else []
 
-    async def run_single(self, delivery: Delivery) -> Outcome:
+    async def run_single(self, job: Job) -> Outcome:
         start = time.monotonic()
-        outcome = await self.process(delivery)
+        outcome = await self.process(job)
         if outcome in ("processed", "not_taken"):
             self.size.after_single(time.monotonic() - start)
         return outcome
 
-    async def run_together(self, group: list[Delivery]) -> list[Outcome]:
+    async def run_together(self, group: list[Job]) -> list[Outcome]:
         consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
         deadline, to_blame, reached = consumer._deadline(), group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
         try:
             async with consumer._transaction(deadline, consumer.isolation) as transaction:
                 taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group))
-                for index, delivery in compress(enumerate(group), taken):
-                    to_blame, reached, spans[index] = [delivery], index + 1, consumer._span(delivery.message)
+                for index, job in compress(enumerate(group), taken):
+                    to_blame, reached, spans[index] = [job], index + 1, consumer._span(job.message)
                     with spans[index]:
-                        await self.handle(transaction, delivery)
+                        await self.handle(transaction, job)
                 to_blame, reached = group, len(group)
                 if any(taken):  # deferred triggers must not meet the short lock_timeout
                     await consumer._done(transaction, own_lock_timeout)
@@ -102,19 +102,19 @@ class Batches:
             if isinstance(error, SystemExit):
                 self.exit = error
             for it in to_blame:
-                it.runs_by_itself = True
+                it.runs_alone = True
             self.size.after_failed_batch(reached, time.monotonic() - start, generation)
             self.log(str(error) if isinstance(error, Unfit) else sqlstate(error) or type(error).__name__)
             return []
         self.size.after_batch(len(group), time.monotonic() - start, generation)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
-        for index, (delivery, outcome) in enumerate(zip(group, outcomes, strict=True)):
-            (spans.get(index) or consumer._span(delivery.message)).end(outcome)
+        for index, (job, outcome) in enumerate(zip(group, outcomes, strict=True)):
+            (spans.get(index) or consumer._span(job.message)).end(outcome)
         return outcomes
 
-    async def handle(self, transaction: Transaction, delivery: Delivery) -> None:
+    async def handle(self, transaction: Transaction, job: Job) -> None:
         start = time.monotonic()
-        await self.consumer._handle_in_time(transaction, [delivery.message], in_batch=True)
+        await self.consumer._handle_in_time(transaction, [job.message], in_batch=True)
         if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
             raise Unfit("a handler that has ended the transaction, or swallowed an SQL error")
         if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # the handler may have swallowed a lock_timeout (W41)
@@ -127,11 +127,11 @@ class Batches:
             log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.consumer.name, reason)
 
 
-def within_payload_limit(group: list[Delivery]) -> list[Delivery]:
+def within_payload_limit(group: list[Job]) -> list[Job]:
     return group[: sum(it <= MAX_PAYLOAD_BYTES for it in accumulate(payload_size(it.message) for it in group))]
 
 
-def arrays(group: list[Delivery]) -> Arguments:
+def arrays(group: list[Job]) -> Arguments:
     """Returns the arguments of inbox_take_batch(). It takes the content of all messages or of none."""
     names = {"id": "ids", "context": "contexts", "type": "types", "position": "positions"}
     rows = [it.arguments for it in group]

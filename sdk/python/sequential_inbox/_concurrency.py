@@ -8,12 +8,12 @@ from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
 from ._batches import NextTurn
+from ._bulk import lists_or_batches
 from ._errors import got_no_connection
-from ._lists import lists_or_batches
 from ._message import Outcome
 from ._permits import Permit, Semaphore
-from ._processor import Delivery, Processor
-from ._styles import Event, Job, join
+from ._processor import Job, Processor
+from ._styles import Event, Task, join
 
 BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
@@ -21,17 +21,17 @@ BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 class ConcurrentCall:
     """The threads of a call need no lock, because each change of their shared state is one atomic operation."""
 
-    def __init__(self, consumer: Processor[Any], size: BatchSize, deliveries: list[Delivery]) -> None:
-        self.consumer, self.size, self.deliveries = consumer, size, deliveries
-        self.todo = deque(groups(deliveries))
-        self.outcomes: dict[int, Outcome] = {}  # by the index in `deliveries`
+    def __init__(self, consumer: Processor[Any], size: BatchSize, jobs: list[Job]) -> None:
+        self.consumer, self.size, self.jobs = consumer, size, jobs
+        self.todo = deque(groups(jobs))
+        self.outcomes: dict[int, Outcome] = {}  # by the index in `jobs`
         self.errors: list[BaseException] = []  # after the first, no task starts another message or batch
         self.refusals: list[Exception] = []  # of the tasks that have got no connection
         self.wakes: list[Event] = []  # end the tasks' waits for a permit
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
-        in_turn = lists_or_batches(consumer, self.size, self.deliveries, consumer._deliver)
+        in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
         if not self.todo or consumer._pool_size() == 1 or (semaphore := consumer._semaphore()).is_held_by_caller():
             return await in_turn.run()
         if (tasks := self.count_tasks(semaphore)) > 1:
@@ -48,12 +48,12 @@ class ConcurrentCall:
     def count_tasks(self, semaphore: Semaphore) -> int:
         if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
             return 1
-        useful = len(self.deliveries) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
+        useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
         return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
     async def run_side_by_side(self, semaphore: Semaphore, tasks: int) -> list[Outcome]:
         """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
-        for it in self.deliveries:
+        for it in self.jobs:
             it.has_other_tasks = True
         while self.todo:
             finished = len(self.outcomes)
@@ -62,27 +62,27 @@ class ConcurrentCall:
                 raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
             if len(self.outcomes) == finished:
                 raise self.refusals[-1]
-        return [self.outcomes[index] for index in range(len(self.deliveries))]
+        return [self.outcomes[index] for index in range(len(self.jobs))]
 
     async def run_tasks(self, semaphore: Semaphore, count: int) -> None:
-        style, even_share = self.consumer._style, math.ceil(len(self.deliveries) / count)
+        style, even_share = self.consumer._style, math.ceil(len(self.jobs) / count)
         self.wakes = [style.event() for _ in range(count)]
-        jobs: list[Job] = []
+        tasks: list[Task] = []
         try:
             for slot, wake in enumerate(self.wakes):
-                jobs.append(style.start_beside(self.run_task(semaphore, wake, even_share), slot))
-            await self.wait_for(jobs)
+                tasks.append(style.start_beside(self.run_task(semaphore, wake, even_share), slot))
+            await self.wait_for(tasks)
         except BaseException as error:  # such as Ctrl-C, or the cancellation of our own task
             self.errors.append(error)
             self.wake_tasks()
-            for job in jobs:
-                job.cancel()
-            await self.wait_for(jobs)
+            for task in tasks:
+                task.cancel()
+            await self.wait_for(tasks)
             raise
 
-    async def wait_for(self, jobs: list[Job]) -> None:
-        for job in jobs:
-            await join(self.consumer._style, job, math.inf)
+    async def wait_for(self, tasks: list[Task]) -> None:
+        for task in tasks:
+            await join(self.consumer._style, task, math.inf)
 
     def has_work(self) -> bool:
         return bool(self.todo) and not self.errors
@@ -108,7 +108,7 @@ class ConcurrentCall:
 
     async def run_share(self, share: list[int], next_turn: NextTurn) -> bool:
         """Returns false if it has got no connection, and has handed the rest of the share to the other tasks."""
-        batches = lists_or_batches(self.consumer, self.size, (self.deliveries[it] for it in share), self.consumer._deliver)
+        batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
         try:
             await batches.run(next_turn)
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
@@ -130,13 +130,13 @@ class ConcurrentCall:
         return sorted(share)
 
 
-def groups(deliveries: list[Delivery]) -> list[list[int]]:
+def groups(jobs: list[Job]) -> list[list[int]]:
     """Returns the indexes of the messages that must run in turn, the longest group first.
 
     Those are the messages of one context. An id that occurs in two contexts joins their groups: otherwise a race would
     decide which message is the duplicate, or the second would find the handler of the first still running (W21).
     """
-    parents = list(range(len(deliveries)))  # a disjoint-set forest
+    parents = list(range(len(jobs)))  # a disjoint-set forest
 
     def root(index: int) -> int:
         while parents[index] != index:
@@ -145,11 +145,11 @@ def groups(deliveries: list[Delivery]) -> list[list[int]]:
         return index
 
     first: dict[tuple[str, str], int] = {}
-    for index, it in enumerate(deliveries):
+    for index, it in enumerate(jobs):
         for field, value in ("context", it.message.context), ("id", it.message.id):
             if value is not None:
                 parents[root(index)] = root(first.setdefault((field, value), index))
     members = defaultdict(list)
-    for index in range(len(deliveries)):
+    for index in range(len(jobs)):
         members[root(index)].append(index)
     return sorted(members.values(), key=len, reverse=True)

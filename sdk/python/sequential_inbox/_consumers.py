@@ -6,8 +6,8 @@ from contextlib import nullcontext
 
 from ._backpressure import MESSAGES_PER_WAIT, Backpressure
 from ._batch_size import SMALLEST, BatchSize, FixedSize
+from ._bulk import lists_or_batches
 from ._concurrency import ConcurrentCall
-from ._lists import lists_or_batches
 from ._message import Message, Outcome
 from ._policy import MAX_MESSAGES, Handler, check_count, unwrap_bulk
 from ._processor import Processor
@@ -40,11 +40,11 @@ class AnyStyle(Processor[Handler]):
         return outcome
 
     async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
-        deliveries = [self._prepare(it) for it in messages]
+        jobs = [self._prepare(it) for it in messages]
         if self.concurrency == 1:
-            outcomes = await lists_or_batches(self, self._reader_size, deliveries, self._deliver).run()
+            outcomes = await lists_or_batches(self, self._reader_size, jobs, self._deliver).run()
         else:
-            outcomes = await ConcurrentCall(self, self._reader_size, deliveries).run()
+            outcomes = await ConcurrentCall(self, self._reader_size, jobs).run()
         await self._tell_workers(outcomes)
         return outcomes
 

@@ -14,7 +14,7 @@ from datetime import timedelta
 from ._inbox import Inbox
 from ._message import Message
 from ._policy import Handler, unwrap_bulk
-from ._styles import Event, Job, Style
+from ._styles import Event, Style, Task
 from ._transaction import Transaction
 
 log = logging.getLogger("sequential_inbox")
@@ -35,10 +35,10 @@ class WorkerState:
     overdue_at: float = math.inf  # when the running handler outlives its lease
     alarm: Event | None = None
 
-    async def join(self, style: Style, job: Job, seconds: float) -> None:
-        """Waits for the job or for cancel(), but no longer than this."""
+    async def join(self, style: Style, task: Task, seconds: float) -> None:
+        """Waits for the task or for cancel(), but no longer than this."""
         self.alarm = alarm = style.event()
-        job.add_done_callback(lambda _: alarm.set())
+        task.add_done_callback(lambda _: alarm.set())
         if not self.is_cancelled:
             await style.wait(alarm, seconds)
 
@@ -105,11 +105,11 @@ class HandlerRunner(Inbox[Handler]):
             if self.timeout is None and not worker.can_be_cancelled:
                 await self._handle(transaction, messages, in_batch)
             else:
-                await self._handle_as_job(transaction, messages, in_batch, worker)
+                await self._handle_as_task(transaction, messages, in_batch, worker)
         finally:
             worker.overdue_at = math.inf
 
-    async def _handle_as_job(
+    async def _handle_as_task(
         self, transaction: Transaction, messages: list[Message], in_batch: bool, worker: WorkerState
     ) -> None:
         """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
@@ -126,17 +126,17 @@ class HandlerRunner(Inbox[Handler]):
                     errors.clear()
 
         seconds = math.inf if self.timeout is None else self.timeout.total_seconds()
-        job = self._style.start_beside(handle())
+        task = self._style.start_beside(handle())
         try:
-            await worker.join(self._style, job, seconds)
+            await worker.join(self._style, task, seconds)
         finally:
-            if is_abandoned := not job.done():
+            if is_abandoned := not task.done():
                 errors.clear()
                 try:
                     transaction.deadline.expect_answer()
                     await transaction.abort()
                 finally:
-                    job.cancel()
+                    task.cancel()
         if is_abandoned:
             raise Cancelled if worker.is_cancelled else TimeoutError(f"the handler has exceeded its timeout of {seconds:g} s")
         if errors:

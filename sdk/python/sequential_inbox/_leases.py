@@ -7,29 +7,29 @@ from typing import Any
 
 from ._errors import is_outage, sqlstate
 from ._policy import MAX_MESSAGES
-from ._processor import Delivery, Processor
+from ._processor import Job, Processor
 
 LOCKED = "55P03"
 
 
-def runs(deliveries: Iterable[Delivery]) -> list[list[Delivery]]:
+def runs(jobs: Iterable[Job]) -> list[list[Job]]:
     """Groups adjacent messages by context. One without a context is a run of its own."""
-    groups = groupby(deliveries, lambda it: id(it) if it.message.context is None else it.message.context)
+    groups = groupby(jobs, lambda it: id(it) if it.message.context is None else it.message.context)
     return [list(run) for _, run in groups]
 
 
 class Leases:
     def __init__(self, consumer: Processor[Any]) -> None:
         self.consumer = consumer
-        self.owed: deque[list[Delivery]] = deque()  # it cannot grow, because no poll starts before it is empty
+        self.owed: deque[list[Job]] = deque()  # it cannot grow, because no poll starts before it is empty
         self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have lost a connection
 
-    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
-        for run in runs(deliveries):
+    async def give_back(self, jobs: Iterable[Job]) -> None:
+        for run in runs(jobs):
             if self.owed or not await self.try_to_give_back(run):
                 self.owed.append(run)
 
-    def remember(self, interrupted: list[Delivery], others: Iterable[Delivery], has_lost_connection: bool) -> None:
+    def remember(self, interrupted: list[Job], others: Iterable[Job], has_lost_connection: bool) -> None:
         """Keeps runs until the outage is over (W30). A handler that loses its connection twice may be the cause."""
         key = interrupted[0].message.message_id
         if not (has_lost_connection and key in self.interrupted):
@@ -40,7 +40,7 @@ class Leases:
                 self.interrupted.popitem(last=False)
         self.owed.extend(runs(others))
 
-    def forget(self, finished: Delivery) -> None:
+    def forget(self, finished: Job) -> None:
         self.interrupted.pop(finished.message.message_id, None)
 
     async def settle(self) -> bool:
@@ -51,7 +51,7 @@ class Leases:
             self.owed.popleft()
         return True
 
-    async def try_to_give_back(self, run: list[Delivery]) -> bool:
+    async def try_to_give_back(self, run: list[Job]) -> bool:
         """Returns false in an outage. The inbox ignores all but the message whose turn it is, which frees the whole run."""
         try:
             for it in run:

@@ -24,7 +24,7 @@ class Semaphore:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
 
     def granted(self) -> "list[Permit]":
-        """Workers never get the last of several permits, or their long jobs would stop the broker's loop."""
+        """Workers never get the last of several permits, or their slow handlers would stop the broker's loop."""
         queue, limit = list(self.queue), self.limit
         if limit is None:
             return queue

@@ -41,13 +41,13 @@ class Search:
 
 
 @dataclass
-class Delivery:
+class Job:
     """A message whose values are checked."""
 
     message: Message  # as the handler sees it
     arguments: Arguments
     is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
-    runs_by_itself: bool  # and not in a batch or a list
+    runs_alone: bool  # and not in a batch or a list
     ends_part: bool = False  # of a failed list, so that no list reaches beyond this message
     hints: int = 0  # how many have divided its lists without a split into equal parts
     search: Search | None = None  # of its last failed list
@@ -76,21 +76,21 @@ class Processor(HandlerRunner[Handler]):
         self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()  # by the object's identity
         self._vain_searches: dict[str, Search] = {}  # the first that has found no bad message, for each reason
 
-    def _prepare(self, given: Message) -> Delivery:
+    def _prepare(self, given: Message) -> Job:
         message = as_stored(given)
         is_polled = self._polled.get(id(given)) is given
-        return Delivery(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
+        return Job(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
 
     def _span(self, subject: Message | list[Message]) -> Span:
         return Span(self.name, subject, is_worker=self._worker() is not None)
 
-    async def _deliver(self, delivery: Delivery) -> Outcome:
-        span = self._span(delivery.message)
+    async def _deliver(self, job: Job) -> Outcome:
+        span = self._span(job.message)
         try:
             with span:
-                outcome = await self._take_and_handle(delivery, span)
+                outcome = await self._take_and_handle(job, span)
         except BaseException as error:
-            if delivery.is_handed_over(error):
+            if job.is_handed_over(error):
                 span.end("repeated")
             else:
                 span.fail(error)
@@ -99,8 +99,8 @@ class Processor(HandlerRunner[Handler]):
         span.end(outcome)
         return outcome
 
-    async def _take_and_handle(self, delivery: Delivery, span: Span) -> Outcome:
-        message, arguments = delivery.message, with_trace(delivery.arguments)
+    async def _take_and_handle(self, job: Job, span: Span) -> Outcome:
+        message, arguments = job.message, with_trace(job.arguments)
         deadline, stage = self._deadline(), Stage.TAKE
         try:
             async with self._transaction(deadline, self.isolation) as transaction:
@@ -112,14 +112,14 @@ class Processor(HandlerRunner[Handler]):
                     stage = Stage.COMMIT
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
-            if self._is_interruption(error) or (stage is Stage.TAKE and delivery.is_handed_over(error)):
+            if self._is_interruption(error) or (stage is Stage.TAKE and job.is_handed_over(error)):
                 raise
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             span.fail(error)
             if is_blameless(error, stage, deadline):
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
-            elif stage is Stage.TAKE and not (delivery.is_polled or is_invalid(error)):
+            elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):
                 raise
             else:
                 if worker := self._worker():

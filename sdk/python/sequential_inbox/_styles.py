@@ -17,8 +17,8 @@ from contextvars import Context, copy_context
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
-Job = Future[Any] | asyncio.Future[Any]
-Start = Callable[[Coroutine[Any, Any, object]], Job]
+Task = Future[Any] | asyncio.Future[Any]  # a coroutine that runs in one of our threads, or in the event loop
+Start = Callable[[Coroutine[Any, Any, object]], Task]
 
 
 class Event(Protocol):
@@ -31,10 +31,10 @@ class Event(Protocol):
 
 class Style(Protocol):
     def workers(self, count: int) -> AbstractContextManager[Start]:
-        """Returns a function that starts jobs, of which `count` can run at once. Leaving the block waits for none."""
+        """Returns a function that starts tasks, of which `count` can run at once. Leaving the block waits for none."""
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
-        """Starts a job that the caller waits for, or abandons. Jobs that it runs at once have different slots."""
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
+        """Starts a task that the caller waits for, or abandons. Tasks that it runs at once have different slots."""
 
     def close_connections(self) -> None:
         """Closes those that a framework keeps for the current thread. Only our own threads call it."""
@@ -62,7 +62,7 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class Threads:
-    """Has its own threads, because ThreadPoolExecutor refuses jobs once the main thread has ended, and makes the process
+    """Has its own threads, because ThreadPoolExecutor refuses tasks once the main thread has ended, and makes the process
     wait for an abandoned handler. They are reused, since Django has a connection for each."""
 
     def __init__(self) -> None:
@@ -71,20 +71,20 @@ class Threads:
     @contextmanager
     def workers(self, count: int) -> Iterator[Start]:
         # gevent may have replaced this class since the import.
-        jobs: queue.SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = queue.SimpleQueue()
+        tasks: queue.SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = queue.SimpleQueue()
 
-        def start(coroutine: Coroutine[Any, Any, object]) -> Job:
-            job: Future[Any] = Future()
-            job.set_running_or_notify_cancel()  # a thread cannot be cancelled
-            jobs.put((job, copy_context(), coroutine))
-            return job
+        def start(coroutine: Coroutine[Any, Any, object]) -> Task:
+            task: Future[Any] = Future()
+            task.set_running_or_notify_cancel()  # a thread cannot be cancelled
+            tasks.put((task, copy_context(), coroutine))
+            return task
 
         def serve() -> None:
-            for job, context, coroutine in iter(jobs.get, None):
+            for task, context, coroutine in iter(tasks.get, None):
                 try:
-                    job.set_result(context.run(self.run_job, coroutine))
+                    task.set_result(context.run(self.run_task, coroutine))
                 except BaseException as error:
-                    job.set_exception(error)
+                    task.set_exception(error)
             self.close_connections()
 
         try:
@@ -93,23 +93,23 @@ class Threads:
             yield start
         finally:
             for _ in range(count):
-                jobs.put(None)
+                tasks.put(None)
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
-        """Each caller keeps one thread for each slot, until it abandons a job. That ends when nothing refers to its block."""
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
+        """Each caller keeps one thread for each slot, until it abandons a task. That ends when nothing refers to its block."""
         own, pid = self._callers, os.getpid()
         if getattr(own, "pid", None) != pid:
             own.pid, own.slots = pid, {}
-        block, start, last_job = own.slots.pop(slot, (None, None, None))
-        if last_job is None or not last_job.done():
+        block, start, last_task = own.slots.pop(slot, (None, None, None))
+        if last_task is None or not last_task.done():
             block = self.workers(1)
             start = block.__enter__()
-        job: Job = start(coroutine)
-        own.slots[slot] = block, start, job
-        return job
+        task: Task = start(coroutine)
+        own.slots[slot] = block, start, task
+        return task
 
-    def run_job(self, coroutine: Coroutine[Any, Any, object]) -> object:
-        """Runs in one of our threads, with a copy of the context variables of whoever has started the job."""
+    def run_task(self, coroutine: Coroutine[Any, Any, object]) -> object:
+        """Runs in one of our threads, with a copy of the context variables of whoever has started the task."""
         return finish(coroutine)
 
     def close_connections(self) -> None:
@@ -136,7 +136,7 @@ class Tasks:
     def workers(self, count: int) -> Iterator[Start]:
         yield self.start_beside
 
-    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Job:
+    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
         self._tasks.add(task := asyncio.create_task(coroutine))
         task.add_done_callback(self._tasks.discard)
         return task
@@ -163,8 +163,8 @@ class Tasks:
         return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
 
 
-async def join(style: Style, job: Job, seconds: float) -> None:
-    """Waits for the job, but no longer than this."""
+async def join(style: Style, task: Task, seconds: float) -> None:
+    """Waits for the task, but no longer than this."""
     ended = style.event()
-    job.add_done_callback(lambda _: ended.set())
+    task.add_done_callback(lambda _: ended.set())
     await style.wait(ended, seconds)

@@ -19,7 +19,7 @@ Arguments = Mapping[str, object]
 REVOKED = "the handler has ended, so its connection can no longer be used"
 ENDED = "the inbox's transaction or its session has ended: a handler must not commit or roll back, but it can use savepoints"
 FOREIGN = "the pool has handed out a connection inside a transaction that the inbox cannot commit"
-NOT_COMMITTED = "the transaction was not committed: a handler or a hook may have left a savepoint open, or closed the connection"
+NOT_COMMITTED = "the transaction was not committed: a handler or hook may have left a savepoint open, or closed the connection"
 
 
 class Transaction(ABC):

@@ -10,18 +10,18 @@ from typing import Any
 from ._backpressure import Backpressure
 from ._batch_size import BatchSize
 from ._batches import Batches
+from ._bulk import lists_or_batches
 from ._deadline import PROMPT_SECONDS
 from ._errors import is_outage, sqlstate
 from ._gate import gate
 from ._handler import Cancelled, WorkerState, current_worker
 from ._leases import Leases, runs
-from ._lists import lists_or_batches
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
 from ._permits import Permit
 from ._policy import MAX_MESSAGES, unwrap_bulk
-from ._processor import Delivery, Processor
-from ._styles import Event, Job, Start, join
+from ._processor import Job, Processor
+from ._styles import Event, Start, Task, join
 
 FIRST_PAUSE_SECONDS = 0.01
 OUTAGE_SECONDS = 1
@@ -79,7 +79,7 @@ class Workers:
             finally:
                 await self.shut_down(poller, ended)
 
-    async def shut_down(self, poller: Job, ended: Event) -> None:
+    async def shut_down(self, poller: Task, ended: Event) -> None:
         self.stopping.set()
         self.permit_wake.set()
         self.wake.set()
@@ -182,7 +182,7 @@ class Workers:
     def lengthen_pause(self) -> None:
         self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.consumer.poll_interval.total_seconds())
 
-    async def poll(self, idle: int) -> list[Delivery] | None:
+    async def poll(self, idle: int) -> list[Job] | None:
         """Returns None after a failure."""
         size = self.size.messages()
         try:
@@ -207,7 +207,7 @@ class Workers:
         names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), unwrap_bulk(consumer.handle))
         self.has_name = True
 
-    async def run_suspect(self, start: Start, due: list[Delivery]) -> None:
+    async def run_suspect(self, start: Start, due: list[Job]) -> None:
         """Opens the gate when the suspect ends, or hangs. A poll that hangs must not use up the suspect's whole lease."""
         polled_at, lease = time.monotonic(), self.consumer.lease.total_seconds()
         try:
@@ -219,7 +219,7 @@ class Workers:
         finally:
             gate.open()
 
-    def start_worker(self, start: Start, share: list[Delivery]) -> Job:
+    def start_worker(self, start: Start, share: list[Job]) -> Task:
         def end(_: object) -> None:
             permit.release()  # a task can be cancelled before it begins
             self.workers.remove(worker)
@@ -228,16 +228,16 @@ class Workers:
 
         self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
         batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
-        permit = self.permits[-1]  # stays there until the job has it, so that shut_down() finds it otherwise
-        job = start(self.work_on(worker, batches, permit))
+        permit = self.permits[-1]  # stays there until the task has it, so that shut_down() finds it otherwise
+        task = start(self.work_on(worker, batches, permit))
         self.permits.pop()
-        job.add_done_callback(end)
-        return job
+        task.add_done_callback(end)
+        return task
 
     async def work_on(self, worker: WorkerState, share: Batches, permit: Permit) -> None:
         """After a second, a worker only sees a failed batch or list through, and gives the rest back to the others (W38)."""
         end = time.monotonic() + SHARE_SECONDS
-        current_worker.set(worker)  # each job has a context of its own
+        current_worker.set(worker)  # each task has a context of its own
         with permit:
             while share.todo and not self.is_stopping():
                 await self.step(worker, share)
@@ -262,8 +262,8 @@ class Workers:
             return
         if not finished:
             return
-        for delivery, _ in finished:
-            self.leases.forget(delivery)
+        for job, _ in finished:
+            self.leases.forget(job)
         self.backpressure.earn(len(finished))
         last, outcome = finished[-1]
         if outcome != "processed":
@@ -273,7 +273,7 @@ class Workers:
                 await self.leases.give_back(rest)
 
 
-def pop_run(todo: deque[Delivery], first: Delivery) -> list[Delivery]:
+def pop_run(todo: deque[Job], first: Job) -> list[Job]:
     """Returns the message, and those of its context that wait for it."""
     run = [first]
     while todo and first.message.context is not None and todo[0].message.context == first.message.context:
@@ -281,7 +281,7 @@ def pop_run(todo: deque[Delivery], first: Delivery) -> list[Delivery]:
     return run
 
 
-def spread(runs: list[list[Delivery]], workers: int) -> list[list[Delivery]]:
+def spread(runs: list[list[Job]], workers: int) -> list[list[Job]]:
     shares = runs[:workers]
     for run in runs[workers:]:
         min(shares, key=len).extend(run)

@@ -33,11 +33,11 @@ _log = logging.getLogger("sequential_inbox")
 
 
 class _DjangoThreads(Threads):
-    def run_job(self, coroutine: Coroutine[Any, Any, object]) -> object:
-        """Gives the job the cache clients of its thread.
+    def run_task(self, coroutine: Coroutine[Any, Any, object]) -> object:
+        """Gives the task the cache clients of its thread.
 
-        Django keeps them in a context variable. With the job's copy of it, all threads would share the caller's socket,
-        or each job would connect anew. Assigning to `caches` is no cure, because asgiref 3.8 changes the shared value.
+        Django keeps them in a context variable. With the task's copy of it, all threads would share the caller's socket,
+        or each task would connect anew. Assigning to `caches` is no cure, because asgiref 3.8 changes the shared value.
         """
         own = vars(self._callers).setdefault("caches", Context())
         for alias in caches:
@@ -45,7 +45,7 @@ class _DjangoThreads(Threads):
                 own.run(caches.__getitem__, alias)
         for variable, value in own.items():
             variable.set(value)
-        return super().run_job(coroutine)
+        return super().run_task(coroutine)
 
     def close_connections(self) -> None:
         connections.close_all()

@@ -72,9 +72,9 @@ def test_a_share_of_several_contexts_keeps_the_order_of_the_caller() -> None:
 
 @mark.parametrize("name", STYLES)
 def test_an_error_does_not_hide_an_exit(name: str, calls: list[ConcurrentCall]) -> None:
-    async def deliver(delivery: Any) -> None:
-        begun.append(delivery)
-        is_first = delivery.message.id == "a"
+    async def deliver(job: Any) -> None:
+        begun.append(job)
+        is_first = job.message.id == "a"
         await stack.until(lambda: len(begun) == 2 if is_first else calls[0].errors)
         raise ConnectionError if is_first else SystemExit
 

@@ -11,7 +11,7 @@ from ._batch_size import BatchSize
 from ._batches import Batches, Single, arrays, within_payload_limit
 from ._errors import decision, sqlstate
 from ._message import Message, Outcome
-from ._processor import Delivery, Processor, Search, Stage, is_blameless
+from ._processor import Job, Processor, Search, Stage, is_blameless
 from ._telemetry import Ending
 
 PARTS = 8
@@ -21,11 +21,11 @@ log = logging.getLogger("sequential_inbox")
 
 
 class Lists(Batches):
-    async def step(self) -> list[tuple[Delivery, Outcome]]:
+    async def step(self) -> list[tuple[Job, Outcome]]:
         finished = await super().step()
-        for delivery, outcome in finished:
-            if delivery.search and outcome in ("processed", "not_taken"):
-                self.count_success(delivery.search)
+        for job, outcome in finished:
+            if job.search and outcome in ("processed", "not_taken"):
+                self.count_success(job.search)
         return finished
 
     def count_success(self, search: Search) -> None:
@@ -34,13 +34,13 @@ class Lists(Batches):
         if search.left == 0 and self.consumer._vain_searches.setdefault(search.reason, search) is search:
             log.warning("%s: lists fail although each of their messages succeeds: %s", self.consumer.name, search.reason)
 
-    def next_group(self) -> list[Delivery]:
+    def next_group(self) -> list[Job]:
         group = self.leading()
         end = next((index + 1 for index, it in enumerate(group) if it.ends_part), len(group))
         group = within_payload_limit(group[:end])
         return group if len(group) > 1 else []
 
-    async def run_together(self, group: list[Delivery]) -> list[Outcome]:
+    async def run_together(self, group: list[Job]) -> list[Outcome]:
         consumer, messages = self.consumer, [it.message for it in group]
         span, deadline, stage = consumer._span(messages), consumer._deadline(), Stage.TAKE
         try:
@@ -75,7 +75,7 @@ class Lists(Batches):
         return outcomes
 
 
-def named_index(group: list[Delivery], error: BaseException) -> int | None:
+def named_index(group: list[Job], error: BaseException) -> int | None:
     """Finds the message that the error is about. It compares values, because the handler may have got a copy."""
     request = decision(error)
     if request is None or not isinstance(request._about, Message):
@@ -84,7 +84,7 @@ def named_index(group: list[Delivery], error: BaseException) -> int | None:
     return next((index for index, it in enumerate(group) if key(it.message) == key(request._about)), None)
 
 
-def split(group: list[Delivery], named: int | None, search: Search) -> None:
+def split(group: list[Job], named: int | None, search: Search) -> None:
     """A hint makes three parts: the messages before the named one, that one, and the rest.
 
     If many messages fail, each hint would take the whole rest again, at a quadratic cost. After MAX_HINTS, the list is
@@ -105,16 +105,16 @@ def split(group: list[Delivery], named: int | None, search: Search) -> None:
         it.hints, it.search = hints, search
 
 
-def probe_outage(group: list[Delivery]) -> None:
+def probe_outage(group: list[Job]) -> None:
     """No message is to blame, so a search would find nothing. The first runs by itself, and raises if the outage lasts.
 
     If the rest fails like that again, its messages run one by one, or each of them would cost another failed list.
     """
     for it in group if group[0].has_met_outage else group[:1]:
-        it.runs_by_itself = True
+        it.runs_alone = True
     for it in group:
         it.has_met_outage = True
 
 
-def lists_or_batches(consumer: Processor[Any], size: BatchSize, todo: Iterable[Delivery], process: Single) -> Batches:
+def lists_or_batches(consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> Batches:
     return (Lists if consumer._is_bulk() else Batches)(consumer, size, todo, process)
