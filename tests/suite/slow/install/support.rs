@@ -110,7 +110,7 @@ pub(crate) fn succeeds(command: &mut Command) -> String {
 
 /// A temporary folder, whose programs connect to a database.
 pub(crate) struct Project {
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
     database: Database,
 }
 

@@ -1,10 +1,18 @@
-//! The recipes in `examples/migrations` and `docs/node.md`, with the real tools and without a superuser.
+//! The recipes in `examples/migrations` and the manual, with the real tools and without a superuser.
 
 use std::{process::Command, sync::Once};
 
-use inbox_test_support::{Database, releases::INBOX_SQL};
+use inbox_test_support::{Database, cluster, releases::INBOX_SQL};
+use sqlx::{ConnectOptions, migrate::Migrator, postgres::PgConnectOptions};
+use tokio::runtime::Runtime;
 
 use super::support::{Project, empty, recipe, succeeds};
+
+fn database_of_app() -> Database {
+    let database = empty();
+    database.execute(&format!("ALTER DATABASE {} OWNER TO app", database.name()));
+    database
+}
 
 /// Returns a project with the tools, and its database, which belongs to the role `app`.
 fn project() -> (Project, Database) {
@@ -14,8 +22,7 @@ fn project() -> (Project, Database) {
             "../scripts/setup/migration-tools.sh",
         )))
     });
-    let database = empty();
-    database.execute(&format!("ALTER DATABASE {} OWNER TO app", database.name()));
+    let database = database_of_app();
     let project = Project::new(&database);
     project.run("ln -s ../../migration-tools/{python,node_modules} .");
     (project, database)
@@ -119,6 +126,26 @@ fn knex_installs_the_inbox() {
         "SET inbox_install.schema = 'inbox'; {newer}; DROP TABLE later, knex_migrations, knex_migrations_lock"
     ));
     project.run("node_modules/.bin/knex --knexfile knexfile.cjs migrate:latest");
+}
+
+/// `sqlx migrate run` and `sqlx::migrate!` both use this migrator.
+#[test]
+fn sqlx_installs_the_inbox() {
+    let database = database_of_app();
+    let project = Project::new(&database);
+    project.write("sequential_inbox/client/inbox.sql", INBOX_SQL);
+    project.write("shop/migrations/3_later.sql", "CREATE TABLE later ()");
+    let command = recipe(include_str!("../../../../docs/administration.md"), "echo");
+    project.run(&format!("cd shop; {command}"));
+    let options: PgConnectOptions = cluster().url_of(database.name()).parse().unwrap();
+    Runtime::new().unwrap().block_on(async {
+        let mut connection = options.username("app").connect().await.unwrap();
+        let migrator = Migrator::new(project.folder.join("shop/migrations"))
+            .await
+            .unwrap();
+        migrator.run(&mut connection).await.unwrap();
+    });
+    assert_migrated(&database);
 }
 
 /// knex would replace one silently, even inside a string.

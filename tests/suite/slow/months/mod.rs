@@ -1,6 +1,7 @@
 //! What an inbox meets after months in production. Each test runs in both editions.
 
 mod audit;
+mod changes;
 mod gaps_and_history;
 mod ids;
 mod recipes;

@@ -1,5 +1,7 @@
 //! The recipes of the manual that change an ordering, erase a context and retire a consumer.
 
+use std::thread;
+
 use inbox_test_support::{inbox::Session as Claimer, retention::pack};
 
 use super::{manual, recipes};
@@ -20,12 +22,13 @@ const KINDS: [(&str, &str); 5] = [
     (CONDITIONS, "'c'"),
 ];
 
-fn recipe(heading: &str) -> String {
-    let pages = manual("recipes.md") + &manual("administration.md");
-    recipes(&pages, heading).next().unwrap().to_owned()
+/// Returns the block that deletes the instances, and the one that drops the declaration.
+fn retirement() -> [String; 2] {
+    let page = manual("changing.md");
+    let blocks = recipes(&page, "## Retire a consumer").map(str::to_owned);
+    Vec::from_iter(blocks).try_into().unwrap()
 }
 
-/// The first two rows of the table in docs/sequences.md.
 #[test]
 fn g1_a_stream_keeps_its_ids_when_its_ordering_changes() {
     let messages = [
@@ -50,7 +53,7 @@ fn g1_a_stream_keeps_its_ids_when_its_ordering_changes() {
                     .contains("retire it, and declare the same name")
             );
             session.expect("SELECT inbox_skip(id) FROM inbox_messages", "t");
-            session.run(&recipe("## Retire a consumer"));
+            retirement().iter().for_each(|block| session.run(block));
             session.run(new);
             for message in messages {
                 if new == POSITION {
@@ -95,7 +98,7 @@ fn erasing_a_context_includes_its_invalid_messages() {
 
 #[test]
 fn a_retired_consumer_leaves_nothing_behind() {
-    let retire = recipe("## Retire a consumer");
+    let [delete, drop] = retirement();
     for (declaration, context) in KINDS {
         in_both_editions(|edition| {
             let session = &mut edition.session(&[declaration]);
@@ -103,9 +106,10 @@ fn a_retired_consumer_leaves_nothing_behind() {
             session.run("SELECT inbox_pause('billing')");
             session.put(&format!("'billing', 'm2', {context}, 'x', 'a', 2"));
             session.run("SELECT inbox_grant('pg_monitor', 'operator'); SET ROLE pg_monitor");
-            session.expect_error(&retire, "P0001");
+            session.expect_error(&delete, "P0001");
             session.expect("SELECT inbox_skip(id) FROM inbox_messages", "t");
-            session.run(&retire);
+            session.run(&delete);
+            session.run(&drop);
             session.expect(
                 "SELECT name FROM inbox_metrics() WHERE labels::text ~ 'billing'",
                 "",
@@ -123,4 +127,35 @@ fn a_retired_consumer_leaves_nothing_behind() {
             );
         });
     }
+}
+
+#[test]
+fn retiring_commits_in_batches_blocks_no_other_consumer_and_spares_a_late_message() {
+    let [delete, _] = retirement();
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[POSITION, &POSITION.replace("billing", "other")]);
+        session
+            .run("SELECT inbox_sequence('billing', n::text) FROM generate_series(1001, 2010) AS n");
+        let (mut late, mut operator) = (session.another(), session.another());
+        late.run("BEGIN");
+        late.put("'billing', 'late', '2005', 'x', NULL, 1");
+        operator.run("RESET lock_timeout");
+        let pid = operator
+            .number("SELECT pg_backend_pid()")
+            .try_into()
+            .unwrap();
+        let block = delete.clone();
+        let retiring = thread::spawn(move || operator.expect_error(&block, "P0001"));
+        session
+            .database
+            .wait_until_blocked(pid, || retiring.is_finished());
+        session.expect("SELECT count(*) FROM sequence_instance", "10");
+        session.process("'other', 'm1', 'c', 'x', NULL, 1");
+        late.run("COMMIT");
+        retiring.join().unwrap();
+
+        assert_eq!(session.drain("billing"), "late");
+        session.run(&delete);
+        session.expect("SELECT name FROM sequence_instance", "other");
+    });
 }
