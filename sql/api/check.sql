@@ -1,4 +1,4 @@
--- Finds stored state that contradicts itself.
+-- Finds stored state that contradicts itself, and incomplete grants.
 
 -- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
 -- are processed in the meantime.
@@ -62,6 +62,32 @@ BEGIN
         FROM @extschema@._inbox_ring_problems() AS p;
 END $$;
 
+-- Returns the roles that may call only a part of the internal functions of their access. A plain restore of an older
+-- dump causes that: it creates this version of the extension, but grants only the functions of the older one.
+-- Access: owner.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_roles_lacking_grants() RETURNS SETOF regrole
+LANGUAGE plpgsql AS $$
+DECLARE
+    -- inbox_grant() has always granted this function with each access.
+    roles oid[] := ARRAY(
+        SELECT DISTINCT a.grantee FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
+        WHERE p.oid = to_regproc('@extschema@._inbox_check_text') AND a.grantee NOT IN (0, p.proowner));
+BEGIN
+    IF roles = '{}' THEN
+        RETURN;     -- listing the objects takes longer than checking a small inbox
+    END IF;
+    RETURN QUERY
+        SELECT DISTINCT r.id::regrole FROM unnest(roles) AS r (id) CROSS JOIN @extschema@._inbox_objects() o
+        WHERE o.is_internal AND NOT has_function_privilege(r.id, o.id, 'EXECUTE')
+          AND CASE o.access     -- two privileges show an access, so a single extra grant does not
+              WHEN 'any' THEN true
+              WHEN 'monitor' THEN has_function_privilege(r.id, '@extschema@.inbox_check()', 'EXECUTE')
+                  AND has_table_privilege(r.id, '@extschema@.inbox_consumers', 'SELECT')
+              WHEN 'operator' THEN has_function_privilege(r.id, '@extschema@.inbox_skip(bigint)', 'EXECUTE')
+                  AND has_table_privilege(r.id, '@extschema@.inbox_claim_0', 'TRUNCATE')
+          END;
+END $$;
+
 -- Each statement has its own snapshot, because the function is volatile.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
@@ -72,7 +98,13 @@ BEGIN
     IF suspects <> '{}' THEN
         RETURN QUERY SELECT s.* FROM @extschema@._inbox_suspects() AS s WHERE s::text = ANY (suspects);
     END IF;
+    IF has_function_privilege('@extschema@._inbox_roles_lacking_grants()', 'EXECUTE') THEN
+        RETURN QUERY
+            SELECT format('role %s lacks privileges of this version: call inbox_grant() for it again', r.name),
+                NULL::text, NULL::text, NULL::bigint
+            FROM @extschema@._inbox_roles_lacking_grants() AS r (name);
+    END IF;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_check IS
     'returns the messages whose stored state contradicts itself: none, or there is a bug or somebody changed the '
-    'tables';
+    'tables. The owner also gets the roles that need inbox_grant() again';

@@ -37,4 +37,8 @@ BEGIN
     PERFORM @extschema@._inbox_run_outside_script(
         format('SELECT %s(%L, %L)', '@extschema@.inbox_grant', r.rolname, 'operator')::cstring)
     FROM pg_roles r WHERE r.oid = installer AND NOT r.rolsuper;
+    -- Its pg_dump also reads the sequences, which an operator cannot.
+    PERFORM @extschema@._inbox_run_outside_script(format('GRANT SELECT ON %s TO %s', o.target, installer)::cstring)
+    FROM pg_roles r CROSS JOIN @extschema@._inbox_objects() o
+    WHERE r.oid = installer AND NOT r.rolsuper AND o.kind = 'SEQUENCE';
 END $$;

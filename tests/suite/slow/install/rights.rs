@@ -10,7 +10,7 @@ use inbox_test_support::{
 };
 
 use super::support::{
-    EXTENSION, MOVE, Project, Release, UPDATE, assert_same, installed, lines, recipe,
+    EXTENSION, MOVE, Project, Release, UPDATE, assert_same, empty, installed, lines, recipe,
     released_extensions, released_files, restored, select_schema, warnings,
 };
 use crate::editions::in_both_editions;
@@ -139,6 +139,71 @@ fn g13_a_dump_of_each_release_restores_with_its_roles() {
         let copy = restored(&database, version);
         assert_rights(&copy, &new, version);
         goes_on(&mut Session::new(&copy));
+    }
+}
+
+#[test]
+fn g13_the_check_names_the_roles_that_a_plain_restore_leaves_without_new_functions() {
+    let grants = "SELECT inbox_grant('app', 'consumer'), inbox_grant('monitor', 'monitor'), inbox_grant('operator', 'operator')";
+    let old = installed(&format!("{EXTENSION} VERSION '0.11.0'"));
+    old.execute(grants);
+    let copy = empty();
+    // Like pg_restore, this goes on after the grant of a function that no longer exists.
+    Project::new(&old).run(&format!("pg_dump | psql {}", copy.name()));
+    select_schema(&copy);
+    let problems = || Vec::from_iter(lines(&copy, "SELECT problem FROM inbox_check()"));
+    let advice = |role| {
+        format!("role {role} lacks privileges of this version: call inbox_grant() for it again")
+    };
+    assert_eq!(problems(), ["app", "monitor", "operator"].map(advice));
+
+    copy.execute(grants);
+    assert_eq!(problems(), [""; 0]);
+    copy.execute("SET ROLE app; SELECT inbox_record_failure('billing', 'm', payload => 'x')");
+    copy.execute("SET ROLE monitor; SELECT inbox_check()");
+
+    // A version may add functions for only one access.
+    for role in ["monitor", "operator"] {
+        let function: String = copy.value(&format!(
+            "SELECT min(target) FROM _inbox_objects() WHERE is_internal AND access = '{role}'"
+        ));
+        copy.execute(&format!("REVOKE EXECUTE ON {function} FROM {role}"));
+        assert_eq!(problems(), [advice(role)]);
+        copy.execute(grants);
+    }
+}
+
+#[test]
+fn g13_the_former_owner_dumps_a_moved_inbox_and_the_way_back_keeps_its_schema() {
+    let database = installed(&format!(
+        "ALTER SCHEMA inbox OWNER TO app; SET ROLE app; {INBOX_SQL}"
+    ));
+    database.execute("SELECT inbox_put('billing', 'm', payload => 'x')");
+    database.execute(MOVE);
+    database.execute(&format!(
+        "ALTER DATABASE {} RESET search_path",
+        database.name()
+    ));
+    let (project, copy) = (Project::new(&database), empty());
+    project.run(&format!(
+        "pg_dump -U app -f dump.sql; psql -v ON_ERROR_STOP=1 -f dump.sql {0}; pg_dump -U app {0}",
+        copy.name()
+    ));
+
+    let back = recipe(
+        include_str!("../../../../docs/administration.md"),
+        "psql -1",
+    );
+    project.run(&format!("cd '{}/..'; {back}", env!("CARGO_MANIFEST_DIR")));
+    project.run("pg_dump -U app");
+    let files =
+        "SELECT pronamespace::regnamespace::text FROM pg_proc WHERE proname = 'inbox_version'";
+    assert_eq!(Vec::from_iter(lines(&database, files)), ["inbox"]);
+    for inbox in [database, copy] {
+        assert_eq!(
+            inbox.value::<String>("SELECT id FROM inbox.inbox_poll('billing')"),
+            "m"
+        );
     }
 }
 
