@@ -197,8 +197,10 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_require_read_committed()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_refuse_to_strand(sequence_type, sequence_type)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_check_declaration(text, interval, jsonb, text, text, interval)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_change_retention(sequence_type, sequence_type)']),
     ('internal', 'operator', 'both', ARRAY[
         '_inbox_write_declaration(sequence_type, sequence_type, sequence_message_type[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_unfinished_instances(text)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_remember_types(text, sequence_type, sequence_type)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_forget_types()']),
     ('internal', 'operator', 'both', ARRAY['_inbox_is_replica()']),
@@ -219,6 +221,7 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'operator', 'both', ARRAY['_inbox_retry_plain(sequenced_message)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_has_reused_id(sequenced_message)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_warn_of_reused_id(sequenced_message)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_warn_of_missing_payload(bigint)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_force(sequence_type, sequence_instance, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_read_status()']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_text(text, text, integer)']),
@@ -462,6 +465,8 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_completed_by_batch(sequence_type, bigint[])']),
     ('internal', 'operator', 'both', ARRAY['_inbox_remove_leftovers(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_removable_instances(bigint[], integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_extend_instances(bigint[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_lock_due_instances(integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_keep_streams(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_end_overdue_instances(integer)']),
     ('internal', 'operator', 'both', ARRAY['_inbox_expire_messages(integer)']),
@@ -546,6 +551,9 @@ SELECT unnest(l.signatures), l.audience, l.access, l.edition FROM (VALUES
     ('internal', 'any', 'both', ARRAY['_inbox_resolve_failure(text, text, bigint)']),
     ('internal', 'any', 'both', ARRAY['_inbox_claim_stored(sequence_type, sequenced_message)']),
     ('internal', 'any', 'both', ARRAY['_inbox_passed_types(bigint, text[])']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_apply_retention(sequence_type, bigint)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_apply_retention_from(sequence_type, text, integer)']),
+    ('internal', 'operator', 'both', ARRAY['_inbox_apply_retentions(integer)']),
     ('internal', 'any', 'both', ARRAY['_inbox_check_parallel(text, anyarray, integer)']),
     ('internal', 'any', 'both', ARRAY[
         '_inbox_check_batch(text[], text[], text[], bigint[], bytea[], bytea[], jsonb[])']),
@@ -675,7 +683,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
     ('both', 'state',
         '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, '
-        '_inbox_expiry_cursor}'),
+        '_inbox_expiry_cursor, _inbox_retention_cursor}'),
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
@@ -686,7 +694,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
-    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type}'),
+    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type, _inbox_retention, _inbox_ended}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -710,6 +718,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
         NULL),
     ('any', 'SELECT', '{_inbox_retries_by_time, _inbox_incoming_by_type}', NULL),
+    ('any', 'SELECT', '{_inbox_retention, _inbox_retention_cursor, _inbox_ended}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -728,6 +737,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'inbox_paused_consumer'),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
+    ('operator', 'INSERT UPDATE', '{_inbox_retention_cursor}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),
@@ -991,7 +1001,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 );
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
-    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS original_retention interval;
 ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT IF EXISTS sequence_type_ordering_check;
 ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
     CHECK (ordering IN ('conditions', 'position', 'arrival'));
@@ -999,6 +1010,8 @@ COMMENT ON COLUMN @extschema@.sequence_type.options IS
     'the options of its ordering that messages uses, such as keepOrder';
 COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
     'conditions ordering: one of its types belonged to a stream, whose claims still count';
+COMMENT ON COLUMN @extschema@.sequence_type.original_retention IS
+    'the retained_for of instances that have none; NULL: the retention has not changed';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
@@ -1076,7 +1089,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
 ALTER TABLE @extschema@.sequence_instance
-    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
+    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}',
+    ADD COLUMN IF NOT EXISTS retained_for interval;
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
 -- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
 -- not imply the predicate. It lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
@@ -1094,7 +1108,9 @@ COMMENT ON COLUMN @extschema@.sequence_instance.state IS 'OPEN, CLOSED (complete
 COMMENT ON COLUMN @extschema@.sequence_instance.created_at IS 'when the instance was created';
 COMMENT ON COLUMN @extschema@.sequence_instance.closed_at IS 'when it was closed, or when it expired';
 COMMENT ON COLUMN @extschema@.sequence_instance.retain_until IS
-    'an open instance expires after this time and the expiry_grace of its sequence';
+    'when housekeeping looks at it next, if it is open after the expiry_grace; inbox_sequences has the exact end';
+COMMENT ON COLUMN @extschema@.sequence_instance.retained_for IS
+    'the time from the start of its retention to retain_until; NULL if a version before 0.13.0 has set that';
 COMMENT ON COLUMN @extschema@.sequence_instance.closed_by_operator IS 'it was closed with inbox_close()';
 COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
     'position ordering: the position that is processed next';
@@ -1139,6 +1155,15 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
     'the last id that housekeeping has looked at; NULL: the round is complete';
+
+-- Where _inbox_apply_retentions() goes on. It is not dumped either.
+CREATE TABLE IF NOT EXISTS @extschema@._inbox_retention_cursor (
+    sequence_name text COLLATE "C" PRIMARY KEY,
+    context_id    text COLLATE "C"
+);
+COMMENT ON COLUMN @extschema@._inbox_retention_cursor.sequence_name IS 'a sequence whose retention has changed';
+COMMENT ON COLUMN @extschema@._inbox_retention_cursor.context_id IS
+    'the first context that may still have an earlier retention; NULL: none has';
 
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (
@@ -4071,8 +4096,8 @@ DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
     -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
-    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-    VALUES (declared.name, context, expiry, first)
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, retained_for, next_position)
+    VALUES (declared.name, context, expiry, declared.retention, first)
     ON CONFLICT DO NOTHING
     RETURNING i.* INTO instance;
     RETURN instance;
@@ -4135,8 +4160,8 @@ DECLARE
     missing text[] := ARRAY(
         SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
-    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, retained_for, next_position)
+    SELECT declared.name, c.context, expiry, declared.retention, first FROM unnest(missing) AS c (context)
     ON CONFLICT DO NOTHING;
 END $$;
 
@@ -4179,10 +4204,12 @@ DECLARE
     expiry timestamptz;
 BEGIN
     IF instance.state <> 'OPEN' THEN
-        expiry := @extschema@._inbox_instance_expiry(declared);
+        -- A pause can have moved the start of its retention into the future. See retention.sql.
+        expiry := greatest(@extschema@._inbox_instance_expiry(declared), instance.retain_until
+            + (declared.retention - coalesce(instance.retained_for, declared.original_retention, declared.retention)));
         UPDATE @extschema@.sequence_instance i
         SET state = 'OPEN', closed_at = NULL, closed_by_operator = false,
-            retain_until = greatest(i.retain_until, expiry)
+            retain_until = expiry, retained_for = declared.retention
         WHERE i.id = instance.id
         RETURNING i.* INTO instance;
     END IF;
@@ -4200,7 +4227,8 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET
         state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
-        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END
+        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END,
+        retained_for = CASE i.state WHEN 'OPEN' THEN declared.retention ELSE i.retained_for END
     WHERE i.id = ANY (instances);
 END $$;
 
@@ -5686,7 +5714,8 @@ BEGIN
     END IF;
     UPDATE @extschema@.sequence_instance i SET
         state = new_state, closed_at = now, closed_by_operator = by_operator,
-        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END,
+        retained_for = CASE i.retain_until WHEN 'infinity' THEN declared.retention ELSE i.retained_for END
     WHERE i.id = instance;
 END $$;
 
@@ -6800,7 +6829,105 @@ BEGIN
         at_most := at_most - @extschema@._inbox_try_settle(declared, lines, at_most);
     END LOOP;
 END $$;
+-- The retention of instances.
+--
+-- An instance's retain_until is the start of its retention plus its retained_for. Housekeeping finds instances by that
+-- date, but it decides only by _inbox_retention.ends_at, which has the declared retention. The two differ in two cases:
+--
+--   * The declared retention has changed. To rewrite all instances at once would stop every consumer for minutes, so
+--     housekeeping goes through them in batches.
+--   * A late claim or a stored message keeps an instance beyond its retention. Housekeeping then extends both columns,
+--     or it would read the instance again in every batch.
+--
+-- Whoever starts a retention must therefore write both columns.
+-- Access: operator.
+
+-- To subtract a month and add it again can give another day, so an unchanged retention takes the date as it is.
+CREATE OR REPLACE VIEW @extschema@._inbox_retention AS
+SELECT i.id AS instance, t.start AT TIME ZONE 'UTC' AS starts_at,
+    CASE WHEN r.retained_for <> s.retention THEN (t.start + s.retention) AT TIME ZONE 'UTC' ELSE i.retain_until END
+        AS ends_at
+FROM @extschema@.sequence_instance i
+LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
+CROSS JOIN LATERAL (SELECT coalesce(i.retained_for, s.original_retention, s.retention) AS retained_for) AS r
+CROSS JOIN LATERAL (SELECT i.retain_until AT TIME ZONE 'UTC' - r.retained_for AS start) AS t;
+
+-- Gives an instance the date that follows from the declared retention. Locks it, and returns false if another
+-- transaction holds it.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retention(declared @extschema@.sequence_type, instance bigint)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.sequence_instance i WHERE i.id = instance FOR NO KEY UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        UPDATE @extschema@.sequence_instance i SET
+            retain_until = (SELECT r.ends_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id),
+            retained_for = declared.retention
+        WHERE i.id = instance;
+    END IF;
+    RETURN FOUND;
+END $$;
+
+-- Does that for one batch of a sequence's instances, and notes where to go on: at the next batch, or at the first
+-- instance that was locked. Returns whether another call can get further. Expects the declarations to be locked, and
+-- locks the instances and then the cursor.
+--
+--     first   the context at which to begin
+CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retention_from(
+    declared @extschema@.sequence_type, first text, batch_size integer)
+RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    instance record;
+    seen     integer := 0;
+    next     text;
+BEGIN
+    FOR instance IN
+        SELECT i.id, i.context_id, isfinite(i.retain_until)
+            AND coalesce(i.retained_for, declared.original_retention) <> declared.retention AS is_outdated
+        FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id >= first COLLATE "C"
+        ORDER BY i.context_id LIMIT batch_size + 1::bigint
+    LOOP
+        seen := seen + 1;
+        IF seen > batch_size THEN
+            next := coalesce(next, instance.context_id);
+        ELSIF instance.is_outdated THEN
+            IF NOT @extschema@._inbox_apply_retention(declared, instance.id) THEN
+                next := coalesce(next, instance.context_id);
+            END IF;
+        END IF;
+    END LOOP;
+    INSERT INTO @extschema@._inbox_retention_cursor (sequence_name, context_id) VALUES (declared.name, next)
+    ON CONFLICT (sequence_name) DO UPDATE SET context_id = EXCLUDED.context_id;
+    RETURN coalesce(next <> first, false);
+END $$;
+
+-- Goes on with each sequence whose retention has changed. Returns whether one has more to do. Expects the declarations
+-- to be locked.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retentions(batch_size integer) RETURNS boolean
+LANGUAGE plpgsql AS $$
+DECLARE
+    progress record;
+    declared @extschema@.sequence_type;
+    more     boolean := false;
+BEGIN
+    FOR progress IN
+        SELECT s.name, CASE WHEN c.sequence_name IS NULL THEN '' ELSE c.context_id END AS context
+        FROM @extschema@.sequence_type s LEFT JOIN @extschema@._inbox_retention_cursor c ON c.sequence_name = s.name
+        ORDER BY s.name
+    LOOP
+        -- Raises 40001 if the snapshot hides a new retention. With the old one, instances could end too early.
+        declared := @extschema@._inbox_declaration(progress.name);
+        IF declared.original_retention IS NOT NULL AND progress.context IS NOT NULL THEN
+            more := @extschema@._inbox_apply_retention_from(declared, progress.context, batch_size) OR more;
+        END IF;
+    END LOOP;
+    RETURN more;
+END $$;
 -- Housekeeping of instances and stored messages.
+--
+-- Instances are found by their date in a lateral subquery for each sequence, in the order of their index. With a plain
+-- join, Postgres may begin with the instances, and read that whole index.
 -- Access: operator.
 
 -- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
@@ -6842,12 +6969,18 @@ BEGIN
     RETURN cardinality(old);
 END $$;
 
--- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
--- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
---
---     1. Housekeeping finds removable instances, and locks those that it can.
---     2. A consumer has one of the others, and is storing a message in it.
---     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
+-- The instances that have ended, and until when their retention and their claims keep them. Stored messages can keep
+-- them for longer. The expired instance of a stream is left to _inbox_keep_streams().
+CREATE OR REPLACE VIEW @extschema@._inbox_ended AS
+SELECT i.id, s.retention, greatest(
+    (SELECT r.ends_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id),
+    (SELECT max(c.since) FROM @extschema@._inbox_retained c WHERE c.instance = i.id) + s.retention) AS kept_until
+FROM @extschema@.sequence_instance i
+LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
+WHERE (i.state = 'CLOSED' OR i.state = 'EXPIRED' AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types))
+    IS TRUE;     -- see sequence_instance_by_expiry
+
+-- Of the given instances, returns those that nothing keeps any more. The answer only lasts for those that are locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -6856,21 +6989,67 @@ DECLARE
     failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
 BEGIN
     RETURN ARRAY(
-        SELECT i.id
-        FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state IN ('CLOSED', 'EXPIRED')
-          -- A range, so that Postgres expects few rows and uses the index.
-          AND i.retain_until BETWEEN '-infinity' AND now
-          AND (candidates IS NULL OR i.id = ANY (candidates))
-          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
-          AND NOT EXISTS (
-              SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
+        SELECT e.id FROM @extschema@._inbox_ended e
+        WHERE e.id = ANY (candidates) AND e.kept_until <= now
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
-                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
+              WHERE m.sequence_instance_id = e.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+              OFFSET 0)     -- a join may read all messages
         LIMIT batch_size);
+END $$;
+
+-- Moves the date of locked instances that must be kept, so that the next batches do not read them again.
+--
+-- If only a stored message keeps one, its end is not known. The message may be processed, and then its claim lasts for
+-- a retention. Or it expires, and then _inbox_lock_due_instances() finds the instance, whatever its date. The minute
+-- lets a run of housekeeping end even if the retention is very short.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_extend_instances(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    kept   record;
+    expiry timestamptz;
+BEGIN
+    FOR kept IN SELECT e.* FROM @extschema@._inbox_ended e WHERE e.id = ANY (instances) LOOP
+        expiry := CASE
+            WHEN kept.kept_until > now OR NOT @extschema@._inbox_stores(kept.id) THEN kept.kept_until
+            ELSE now + greatest(kept.retention, '1 minute')
+        END;
+        UPDATE @extschema@.sequence_instance i SET
+            retain_until = expiry,
+            retained_for = expiry - (SELECT r.starts_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id)
+        WHERE i.id = kept.id;
+    END LOOP;
+END $$;
+
+-- Locks and returns a batch of ended instances: those whose last stored message has expired, and then those whose date
+-- has come. Skips locked ones, because a consumer may be storing a message there.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due_instances(batch_size integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    freed         bigint[];
+BEGIN
+    freed := ARRAY(
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.state_changed_at <= failed_before
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND num_nulls(m.sequence_instance_id) = 0);
+    freed := @extschema@._inbox_removable_instances(freed, batch_size);
+    freed := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (freed) FOR UPDATE SKIP LOCKED);
+    RETURN freed || ARRAY(
+        SELECT i.id
+        FROM @extschema@.sequence_type s
+        CROSS JOIN (VALUES ('CLOSED'), ('EXPIRED')) AS v (state)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = v.state AND o.retain_until <= now AND o.id <> ALL (freed)
+              AND o.state IN ('OPEN', 'CLOSED', 'EXPIRED')     -- the predicate of the index
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        LIMIT batch_size - cardinality(freed));
 END $$;
 
 -- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
@@ -6886,22 +7065,29 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
     WHERE i.id = ANY (ARRAY(
-        SELECT o.id
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
-          AND o.retain_until BETWEEN '-infinity' AND now
-        LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED));
+        SELECT d.id
+        FROM @extschema@.sequence_type s
+        CROSS JOIN (VALUES ('OPEN'), ('EXPIRED')) AS v (state)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = v.state AND o.retain_until <= now
+              AND o.state IN ('OPEN', 'CLOSED', 'EXPIRED')     -- the predicate of the index
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS d
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        LIMIT batch_size));
     GET DIAGNOSTICS changes = ROW_COUNT;
     FOR ended IN
-        SELECT o.id, now + s.retention AS expiry
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN'
-          AND o.retain_until = 'infinity'
+        SELECT i.id, s.retention, now + s.retention AS expiry
+        FROM @extschema@.sequence_type s
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = 'OPEN' AND o.retain_until >= 'infinity'
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
         LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED
     LOOP
-        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
+        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry, retained_for = ended.retention
+        WHERE i.id = ended.id;
         changes := changes + 1;
     END LOOP;
     RETURN changes;
@@ -6919,19 +7105,24 @@ BEGIN
     expired := 0;
     -- An uncommitted claim locks its instance, so this skips the instance.
     FOR overdue IN
-        SELECT i.id, i.name
+        SELECT i.id, s.name
         FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
-          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = 'OPEN' AND o.retain_until < now - s.expiry_grace
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
           AND (SELECT true FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = s.name) IS NULL
         LIMIT batch_size
-        FOR UPDATE OF i SKIP LOCKED
     LOOP
         DECLARE
             declared @extschema@.sequence_type := @extschema@._inbox_declaration(overdue.name);
+            ends_at  timestamptz;
         BEGIN
-            IF @extschema@._inbox_is_complete(declared, overdue.id) THEN
+            SELECT r.ends_at INTO ends_at FROM @extschema@._inbox_retention r WHERE r.instance = overdue.id;
+            IF ends_at >= now - declared.expiry_grace THEN     -- the retention was raised
+                PERFORM @extschema@._inbox_apply_retention(declared, overdue.id);
+            ELSIF @extschema@._inbox_is_complete(declared, overdue.id) THEN
                 PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
                 closed := closed + 1;
             ELSE
@@ -6952,22 +7143,24 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
 LANGUAGE plpgsql AS $$
 DECLARE
     kept  bigint;
+    due   bigint[];
     ended bigint[];
 BEGIN
     -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
     LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    more := @extschema@._inbox_apply_retentions(batch_size);
     kept := @extschema@._inbox_keep_streams(batch_size);
-    more := @extschema@._inbox_expire_stream_claims(batch_size);
+    more := @extschema@._inbox_expire_stream_claims(batch_size) OR more;
     SELECT e.* INTO closed, expired FROM @extschema@._inbox_end_overdue_instances(batch_size) AS e;
 
-    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
-    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
-    ended := @extschema@._inbox_removable_instances(ended, batch_size);  -- a message may have arrived before the lock
+    due := @extschema@._inbox_lock_due_instances(batch_size);
+    ended := @extschema@._inbox_removable_instances(due, batch_size);  -- a message may have arrived before the lock
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
+    PERFORM @extschema@._inbox_extend_instances(due);
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
-        OR more;
+    more := greatest(kept, closed + expired, cardinality(due), @extschema@._inbox_remove_leftovers(batch_size))
+        >= batch_size OR more;
 END $$;
 -- The defaults of the two payload arguments. NULL cannot be one, because it is a tombstone. A constant could be sent by
 -- a producer.
@@ -9836,6 +10029,20 @@ BEGIN
             'once a later message waits.', message.id);
 END $$;
 
+-- Some handlers need no payload, so such a message is retried all the same.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_payload(message_id bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = message_id AND NOT @extschema@._inbox_has_payload(m.payload, m.is_tombstone);
+    IF FOUND THEN
+        RAISE WARNING USING
+            MESSAGE = format('message %s is retried without a payload', message_id),
+            DETAIL = 'A worker gets it as a tombstone. Once that is processed, a resend is dropped as a duplicate.',
+            HINT = 'Have such messages resent instead, and pass the payload to inbox_fail().';
+    END IF;
+END $$;
+
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT
@@ -9850,11 +10057,15 @@ BEGIN
         PERFORM @extschema@._inbox_warn_of_reused_id(message);
         RETURN false;
     ELSIF message.sequence_instance_id IS NULL THEN
-        RETURN @extschema@._inbox_retry_plain(message);
-    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS DISTINCT FROM 'requeued' THEN
+        IF NOT @extschema@._inbox_retry_plain(message) THEN
+            RETURN false;
+        END IF;
+    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) = 'requeued' THEN
+        PERFORM @extschema@._inbox_start_over(message);
+    ELSE
         RETURN false;
     END IF;
-    PERFORM @extschema@._inbox_start_over(message);
+    PERFORM @extschema@._inbox_warn_of_missing_payload(message_id);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS
@@ -10406,6 +10617,25 @@ BEGIN
     END IF;
 END $$;
 
+-- Applies a new retention to the first instances. All consumers wait meanwhile, so housekeeping does the others.
+-- Expects the lock of declarations, and the new declaration to be written.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_change_retention(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.retention < known.retention THEN
+        RAISE NOTICE USING
+            MESSAGE = format('the retention of sequence "%s" shrinks from %s to %s',
+                @extschema@._inbox_shorten(declared.name), known.retention, declared.retention),
+            HINT = 'Without the argument "retention", it is 14 days. To keep the old one, declare it again now.';
+    END IF;
+    declared.original_retention := coalesce(known.original_retention, known.retention);
+    UPDATE @extschema@.sequence_type s SET original_retention = declared.original_retention
+    WHERE s.name = declared.name;
+    PERFORM @extschema@._inbox_apply_retention_from(declared, '', 1000);
+END $$;
+
 -- Expects the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
     known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
@@ -10425,10 +10655,8 @@ BEGIN
         INSERT INTO @extschema@.sequence_type VALUES (declared.*)
         ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared it after the snapshot
     END IF;
-    IF known.retention <> declared.retention THEN     -- also holds for the existing instances
-        UPDATE @extschema@.sequence_instance i
-        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
-        WHERE i.name = declared.name AND i.retain_until < 'infinity';
+    IF known.retention <> declared.retention THEN
+        PERFORM @extschema@._inbox_change_retention(known, declared);
     END IF;
     DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name;
     SELECT o.* INTO type
@@ -10443,6 +10671,31 @@ BEGIN
         INSERT INTO @extschema@.sequence_message_type VALUES (type.*)
         ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared the type after the snapshot
     END LOOP;
+END $$;
+
+-- Returns the instances with a message that a new declaration of this sequence can affect, and maybe some of other
+-- sequences. It reads stored messages by their type, so that neither the finished instances nor the backlog of another
+-- sequence hold up the consumers. A failure can have a type that is not declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_unfinished_instances(sequence text) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    type      text := '';
+    instances bigint[] := ARRAY(
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL);
+BEGIN
+    LOOP
+        SELECT m.message_type INTO type FROM @extschema@.sequenced_message m WHERE m.message_type > type
+        ORDER BY m.message_type LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        CONTINUE WHEN @extschema@._inbox_sequence_of(type) <> sequence;
+        instances := instances || ARRAY(
+            SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND num_nulls(m.sequence_instance_id) = 0
+              AND (m.state IN ('WAITING', 'FAILED')) IS TRUE
+              AND (m.rejected AND m.rejected_because = 'instance_ended') IS NOT TRUE);     -- it needs an operator
+    END LOOP;
+    RETURN instances;
 END $$;
 
 -- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
@@ -10462,6 +10715,7 @@ DECLARE
     declared      @extschema@.sequence_type;
     types         @extschema@.sequence_message_type[];
     streamed      text[] COLLATE "default";
+    unfinished    bigint[];
     instance      @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
@@ -10480,7 +10734,7 @@ BEGIN
             SELECT f.name FROM @extschema@._inbox_flags() AS f
             WHERE f.is_option AND f.ordering = ordering
               AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
-        known.was_stream);
+        known.was_stream, known.original_retention);
     -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
     IF known = declared THEN
         RETURN;
@@ -10503,12 +10757,10 @@ BEGIN
             @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (streamed)));
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
 
+    unfinished := @extschema@._inbox_unfinished_instances(sequence_name);
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
-        WHERE i.name = sequence_name AND EXISTS (
-            SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
-            OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
+        WHERE i.id = ANY (unfinished) AND (i.name = sequence_name) IS TRUE     -- keeps the indexes on names out
     LOOP
         PERFORM @extschema@._inbox_reconsider(declared, instance);
     END LOOP;
@@ -11117,15 +11369,17 @@ SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages'
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
-    nullif(i.retain_until, 'infinity') AS retain_until,
+    nullif(e.ends_at, 'infinity') AS retain_until,
     m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
-        THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
+        THEN now() > i.created_at + (e.ends_at - i.created_at) * 0.75 ELSE false END AS expiring_soon,
     w.waits_for, p.ahead AS processed_ahead, p.skipped AS skipped_positions,
     i.name IN (SELECT u.consumer FROM @extschema@.inbox_paused_consumer u) AS paused
 FROM @extschema@.sequence_instance i
+CROSS JOIN LATERAL (
+    SELECT (SELECT r.ends_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id) AS ends_at) AS e
 CROSS JOIN LATERAL (
     SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,

@@ -93,7 +93,10 @@ groups:
           runbook_url: docs/operating.md#dead-letters
 
       - alert: SequentialInboxInstancesExpiring
-        expr: sequential_inbox_instances_expiring > 0 unless last_over_time(sequential_inbox_paused_seconds[15m])
+        # Abandoned contexts expire all the time. That matters only if messages wait, and for longer than late ones do.
+        expr: >-
+          sequential_inbox_instances_expiring > 0 and sequential_inbox_oldest_waiting_seconds > 900
+          unless last_over_time(sequential_inbox_paused_seconds[15m])
         for: 15m
         labels:
           severity: warning
@@ -105,8 +108,11 @@ groups:
           runbook_url: docs/operating.md#an-instance-has-expired
 
       - alert: SequentialInboxInstancesExpired
-        # Expired instances are kept for some time, so only an increase matters.
-        expr: delta(sequential_inbox_instances_expired[1h]) > 0
+        # Expired instances are kept for some time, so only an increase matters, and only one with new dead letters.
+        # Their gauge has no sample while there are none.
+        expr: >-
+          delta(sequential_inbox_instances_expired[1h]) > 0 and ignoring (message_type)
+          (sequential_inbox_dead_letters unless sequential_inbox_dead_letters <= sequential_inbox_dead_letters offset 1h)
         labels:
           severity: warning
         annotations:

@@ -186,6 +186,18 @@ tests:
         values: '3x20'
       - series: 'sequential_inbox_instances_expiring{sequence="order",instance="quiet"}'
         values: '3x10 0x10'
+      - series: 'sequential_inbox_oldest_waiting_seconds{sequence="order"}'
+        values: '1000+60x20'
+      - series: 'sequential_inbox_oldest_waiting_seconds{sequence="order",instance="quiet"}'
+        values: '1000+60x20'
+      - series: 'sequential_inbox_instances_expiring{sequence="abandoned"}'
+        values: '3x20'
+      - series: 'sequential_inbox_oldest_waiting_seconds{sequence="abandoned"}'
+        values: '0x20'
+      - series: 'sequential_inbox_instances_expiring{sequence="slightly late"}'
+        values: '3x20'
+      - series: 'sequential_inbox_oldest_waiting_seconds{sequence="slightly late"}'
+        values: '5x20'
     alert_rule_test:
       - alertname: SequentialInboxInstancesExpiring
         eval_time: 16m
@@ -204,6 +216,16 @@ tests:
         values: '4x10 6x10'
       - series: 'sequential_inbox_instances_expired{sequence="order",instance="quiet"}'
         values: '4 6x28'
+      - series: 'sequential_inbox_dead_letters{sequence="order",message_type="paid"}'
+        values: '_x11 2x10'
+      - series: 'sequential_inbox_dead_letters{sequence="order",message_type="paid",instance="quiet"}'
+        values: '_x11 2x10'
+      - series: 'sequential_inbox_instances_expired{sequence="abandoned"}'
+        values: '4x10 6x10'
+      - series: 'sequential_inbox_instances_expired{sequence="old failure"}'
+        values: '4x10 6x10'
+      - series: 'sequential_inbox_dead_letters{sequence="old failure",message_type="sent"}'
+        values: '1x21'
     alert_rule_test:
       - alertname: SequentialInboxInstancesExpired
         eval_time: 75m

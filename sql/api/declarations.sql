@@ -118,6 +118,25 @@ BEGIN
     END IF;
 END $$;
 
+-- Applies a new retention to the first instances. All consumers wait meanwhile, so housekeeping does the others.
+-- Expects the lock of declarations, and the new declaration to be written.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_change_retention(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    IF declared.retention < known.retention THEN
+        RAISE NOTICE USING
+            MESSAGE = format('the retention of sequence "%s" shrinks from %s to %s',
+                @extschema@._inbox_shorten(declared.name), known.retention, declared.retention),
+            HINT = 'Without the argument "retention", it is 14 days. To keep the old one, declare it again now.';
+    END IF;
+    declared.original_retention := coalesce(known.original_retention, known.retention);
+    UPDATE @extschema@.sequence_type s SET original_retention = declared.original_retention
+    WHERE s.name = declared.name;
+    PERFORM @extschema@._inbox_apply_retention_from(declared, '', 1000);
+END $$;
+
 -- Expects the lock of declarations.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
     known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
@@ -137,10 +156,8 @@ BEGIN
         INSERT INTO @extschema@.sequence_type VALUES (declared.*)
         ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared it after the snapshot
     END IF;
-    IF known.retention <> declared.retention THEN     -- also holds for the existing instances
-        UPDATE @extschema@.sequence_instance i
-        SET retain_until = (i.retain_until AT TIME ZONE 'UTC' - known.retention + declared.retention) AT TIME ZONE 'UTC'
-        WHERE i.name = declared.name AND i.retain_until < 'infinity';
+    IF known.retention <> declared.retention THEN
+        PERFORM @extschema@._inbox_change_retention(known, declared);
     END IF;
     DELETE FROM @extschema@.sequence_message_type t WHERE t.sequence_name = declared.name;
     SELECT o.* INTO type
@@ -155,6 +172,31 @@ BEGIN
         INSERT INTO @extschema@.sequence_message_type VALUES (type.*)
         ON CONFLICT DO NOTHING;     -- raises 40001 if another transaction declared the type after the snapshot
     END LOOP;
+END $$;
+
+-- Returns the instances with a message that a new declaration of this sequence can affect, and maybe some of other
+-- sequences. It reads stored messages by their type, so that neither the finished instances nor the backlog of another
+-- sequence hold up the consumers. A failure can have a type that is not declared.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_unfinished_instances(sequence text) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    type      text := '';
+    instances bigint[] := ARRAY(
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL);
+BEGIN
+    LOOP
+        SELECT m.message_type INTO type FROM @extschema@.sequenced_message m WHERE m.message_type > type
+        ORDER BY m.message_type LIMIT 1;
+        EXIT WHEN NOT FOUND;
+        CONTINUE WHEN @extschema@._inbox_sequence_of(type) <> sequence;
+        instances := instances || ARRAY(
+            SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+            WHERE m.message_type = type AND num_nulls(m.sequence_instance_id) = 0
+              AND (m.state IN ('WAITING', 'FAILED')) IS TRUE
+              AND (m.rejected AND m.rejected_because = 'instance_ended') IS NOT TRUE);     -- it needs an operator
+    END LOOP;
+    RETURN instances;
 END $$;
 
 -- Takes the lock of declarations, unless nothing changes: sequence_instance in SHARE ROW EXCLUSIVE mode.
@@ -173,6 +215,7 @@ DECLARE
     declared      @extschema@.sequence_type;
     types         @extschema@.sequence_message_type[];
     streamed      text[] COLLATE "default";
+    unfinished    bigint[];
     instance      @extschema@.sequence_instance;
 BEGIN
     PERFORM @extschema@._inbox_check_declaration(
@@ -191,7 +234,7 @@ BEGIN
             SELECT f.name FROM @extschema@._inbox_flags() AS f
             WHERE f.is_option AND f.ordering = ordering
               AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
-        known.was_stream);
+        known.was_stream, known.original_retention);
     -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
     IF known = declared THEN
         RETURN;
@@ -214,12 +257,10 @@ BEGIN
             @extschema@._inbox_stream_name(t.message_type), t.message_type = ANY (streamed)));
     PERFORM @extschema@._inbox_write_declaration(known, declared, types);
 
+    unfinished := @extschema@._inbox_unfinished_instances(sequence_name);
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
-        WHERE i.name = sequence_name AND EXISTS (
-            SELECT FROM @extschema@.sequenced_message m
-            WHERE m.sequence_instance_id = i.id AND m.state IN ('WAITING', 'FAILED')
-            OFFSET 0)     -- looks at the messages of each instance. A join may read all messages
+        WHERE i.id = ANY (unfinished) AND (i.name = sequence_name) IS TRUE     -- keeps the indexes on names out
     LOOP
         PERFORM @extschema@._inbox_reconsider(declared, instance);
     END LOOP;

@@ -55,6 +55,20 @@ BEGIN
             'once a later message waits.', message.id);
 END $$;
 
+-- Some handlers need no payload, so such a message is retried all the same.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_payload(message_id bigint) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM @extschema@.sequenced_message m
+    WHERE m.id = message_id AND NOT @extschema@._inbox_has_payload(m.payload, m.is_tombstone);
+    IF FOUND THEN
+        RAISE WARNING USING
+            MESSAGE = format('message %s is retried without a payload', message_id),
+            DETAIL = 'A worker gets it as a tombstone. Once that is processed, a resend is dropped as a duplicate.',
+            HINT = 'Have such messages resent instead, and pass the payload to inbox_fail().';
+    END IF;
+END $$;
+
 -- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_retry(message_id bigint) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -68,11 +82,15 @@ BEGIN
         PERFORM @extschema@._inbox_warn_of_reused_id(message);
         RETURN false;
     ELSIF message.sequence_instance_id IS NULL THEN
-        RETURN @extschema@._inbox_retry_plain(message);
-    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) IS DISTINCT FROM 'requeued' THEN
+        IF NOT @extschema@._inbox_retry_plain(message) THEN
+            RETURN false;
+        END IF;
+    ELSIF @extschema@._inbox_requeue(opened.declared, opened.instance, message) = 'requeued' THEN
+        PERFORM @extschema@._inbox_start_over(message);
+    ELSE
         RETURN false;
     END IF;
-    PERFORM @extschema@._inbox_start_over(message);
+    PERFORM @extschema@._inbox_warn_of_missing_payload(message_id);
     RETURN true;
 END $$;
 COMMENT ON FUNCTION @extschema@.inbox_retry IS

@@ -72,15 +72,17 @@ SELECT @extschema@._inbox_comment_columns('inbox_dead_letters', 'inbox_messages'
 
 CREATE OR REPLACE VIEW @extschema@.inbox_sequences AS
 SELECT i.id, i.name AS sequence_name, i.context_id, i.state::text, i.created_at,
-    nullif(i.retain_until, 'infinity') AS retain_until,
+    nullif(e.ends_at, 'infinity') AS retain_until,
     m.waiting, m.ready, m.failed, greatest(c.processed, s.processed) AS processed, i.next_position,
     array_to_string(w.waits_for, ', ') COLLATE "C" AS blocked_on,
     m.oldest_waiting_at,
     CASE WHEN i.state = 'OPEN' AND i.retain_until < 'infinity'
-        THEN now() > i.created_at + (i.retain_until - i.created_at) * 0.75 ELSE false END AS expiring_soon,
+        THEN now() > i.created_at + (e.ends_at - i.created_at) * 0.75 ELSE false END AS expiring_soon,
     w.waits_for, p.ahead AS processed_ahead, p.skipped AS skipped_positions,
     i.name IN (SELECT u.consumer FROM @extschema@.inbox_paused_consumer u) AS paused
 FROM @extschema@.sequence_instance i
+CROSS JOIN LATERAL (
+    SELECT (SELECT r.ends_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id) AS ends_at) AS e
 CROSS JOIN LATERAL (
     SELECT count(*) FILTER (WHERE m.state IN ('WAITING', 'INCOMING')) AS waiting,
         count(*) FILTER (WHERE m.state = 'READY') AS ready,

@@ -73,7 +73,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_type (
 );
 ALTER TABLE @extschema@.sequence_type
     ADD COLUMN IF NOT EXISTS options text[] COLLATE "C" NOT NULL DEFAULT '{}',
-    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false;
+    ADD COLUMN IF NOT EXISTS was_stream boolean NOT NULL DEFAULT false,
+    ADD COLUMN IF NOT EXISTS original_retention interval;
 ALTER TABLE @extschema@.sequence_type DROP CONSTRAINT IF EXISTS sequence_type_ordering_check;
 ALTER TABLE @extschema@.sequence_type ADD CONSTRAINT sequence_type_ordering_check
     CHECK (ordering IN ('conditions', 'position', 'arrival'));
@@ -81,6 +82,8 @@ COMMENT ON COLUMN @extschema@.sequence_type.options IS
     'the options of its ordering that messages uses, such as keepOrder';
 COMMENT ON COLUMN @extschema@.sequence_type.was_stream IS
     'conditions ordering: one of its types belonged to a stream, whose claims still count';
+COMMENT ON COLUMN @extschema@.sequence_type.original_retention IS
+    'the retained_for of instances that have none; NULL: the retention has not changed';
 COMMENT ON TABLE @extschema@.sequence_type IS 'Declared sequences, written by inbox_declare_sequence()';
 COMMENT ON COLUMN @extschema@.sequence_type.name IS 'name of the sequence';
 COMMENT ON COLUMN @extschema@.sequence_type.retention IS 'how long an instance and its claims are kept';
@@ -158,7 +161,8 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
     CONSTRAINT sequence_instance_name_context_id_key UNIQUE (name, context_id)
 ) WITH (fillfactor = 80);
 ALTER TABLE @extschema@.sequence_instance
-    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}';
+    ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}',
+    ADD COLUMN IF NOT EXISTS retained_for interval;
 -- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
 -- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
 -- not imply the predicate. It lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
@@ -176,7 +180,9 @@ COMMENT ON COLUMN @extschema@.sequence_instance.state IS 'OPEN, CLOSED (complete
 COMMENT ON COLUMN @extschema@.sequence_instance.created_at IS 'when the instance was created';
 COMMENT ON COLUMN @extschema@.sequence_instance.closed_at IS 'when it was closed, or when it expired';
 COMMENT ON COLUMN @extschema@.sequence_instance.retain_until IS
-    'an open instance expires after this time and the expiry_grace of its sequence';
+    'when housekeeping looks at it next, if it is open after the expiry_grace; inbox_sequences has the exact end';
+COMMENT ON COLUMN @extschema@.sequence_instance.retained_for IS
+    'the time from the start of its retention to retain_until; NULL if a version before 0.13.0 has set that';
 COMMENT ON COLUMN @extschema@.sequence_instance.closed_by_operator IS 'it was closed with inbox_close()';
 COMMENT ON COLUMN @extschema@.sequence_instance.next_position IS
     'position ordering: the position that is processed next';
@@ -221,6 +227,15 @@ CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message type of a stream';
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
     'the last id that housekeeping has looked at; NULL: the round is complete';
+
+-- Where _inbox_apply_retentions() goes on. It is not dumped either.
+CREATE TABLE IF NOT EXISTS @extschema@._inbox_retention_cursor (
+    sequence_name text COLLATE "C" PRIMARY KEY,
+    context_id    text COLLATE "C"
+);
+COMMENT ON COLUMN @extschema@._inbox_retention_cursor.sequence_name IS 'a sequence whose retention has changed';
+COMMENT ON COLUMN @extschema@._inbox_retention_cursor.context_id IS
+    'the first context that may still have an earlier retention; NULL: none has';
 
 -- Messages that are not processed yet.
 CREATE TABLE IF NOT EXISTS @extschema@.sequenced_message (

@@ -31,7 +31,7 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_receive(
     message_type text, idempotence_id text, context_id text, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
     headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL, wait boolean DEFAULT true, OUT decision text,
     OUT reason text, OUT sequence_instance_id bigint, OUT message_id bigint, OUT released boolean)
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_6_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_receive_7_wrapper';
 
 -- The library takes a new message that may run now, and passes a stored one to _inbox_take_head(). In all other cases,
 -- it calls _inbox_take_message().
@@ -40,7 +40,7 @@ CREATE OR REPLACE FUNCTION @extschema@.inbox_take(
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
     payload_text text DEFAULT @extschema@._inbox_no_payload_text())
 RETURNS boolean
-LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_6_wrapper';
+LANGUAGE c AS 'MODULE_PATHNAME', 'inbox_take_7_wrapper';
 
 -- Makes COMMIT fail until inbox_done(), if its argument says that a message was taken. Returns that argument.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_guard_commit(is_taken boolean) RETURNS boolean

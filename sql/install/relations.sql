@@ -7,7 +7,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'configuration', '{inbox_setting, sequence_type, sequence_message_type}'::text[]),
     ('both', 'state',
         '{sequence_instance, sequenced_message, sequential_inbox_idempotence, sequence_former_type, '
-        '_inbox_expiry_cursor}'),
+        '_inbox_expiry_cursor, _inbox_retention_cursor}'),
     ('both', 'state', '{inbox_claim_0, inbox_claim_1, inbox_claim_2, inbox_claim_ring}'),
     ('both', 'state', '{inbox_claim_run, inbox_claim_returned, inbox_claim_kept}'),
     ('both', 'state', ARRAY(SELECT 'inbox_packed_' || generate_series(0, 19))),
@@ -18,7 +18,7 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
     ('both', 'state', '{inbox_housekeeping_status, inbox_worker_status, inbox_paused_consumer}'),
     ('both', 'nothing', '{inbox_settings}'),
     ('both', 'nothing', '{_inbox_instance_claim, _inbox_retained, _inbox_due, _inbox_retries, _inbox_incoming}'),
-    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type}'),
+    ('both', 'nothing', '{_inbox_retries_by_time, _inbox_incoming_by_type, _inbox_retention, _inbox_ended}'),
     ('extension', 'state', '{_inbox_filter}'),
     ('extension', 'nothing', '{buffered_message, inbox_stat}')
 ) AS l (edition, holds, names)
@@ -42,6 +42,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
     ('any', 'SELECT', '{inbox_paused_consumer, _inbox_instance_claim, _inbox_due, _inbox_retries, _inbox_incoming}',
         NULL),
     ('any', 'SELECT', '{_inbox_retries_by_time, _inbox_incoming_by_type}', NULL),
+    ('any', 'SELECT', '{_inbox_retention, _inbox_retention_cursor, _inbox_ended}', NULL),
     ('any', 'SELECT', (TABLE packed), NULL),
 
     ('monitor', 'SELECT',
@@ -60,6 +61,7 @@ SELECT l.access, p.privilege, n.name, NULL, l.added_with FROM (VALUES
         '{sequence_type, sequence_message_type, inbox_claim_run, inbox_housekeeping_status}', NULL),
     ('operator', 'INSERT UPDATE DELETE', '{sequence_former_type}', 'inbox_paused_consumer'),
     ('operator', 'SELECT INSERT UPDATE', '{_inbox_expiry_cursor}', NULL),
+    ('operator', 'INSERT UPDATE', '{_inbox_retention_cursor}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_paused_consumer}', NULL),
     ('operator', 'DELETE', '{sequence_instance}', NULL),
     ('operator', 'INSERT DELETE', '{inbox_claim_ring}', 'inbox_messages'),

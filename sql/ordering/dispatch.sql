@@ -266,7 +266,8 @@ BEGIN
     END IF;
     UPDATE @extschema@.sequence_instance i SET
         state = new_state, closed_at = now, closed_by_operator = by_operator,
-        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END
+        retain_until = CASE i.retain_until WHEN 'infinity' THEN expiry ELSE i.retain_until END,
+        retained_for = CASE i.retain_until WHEN 'infinity' THEN declared.retention ELSE i.retained_for END
     WHERE i.id = instance;
 END $$;
 

@@ -1,4 +1,7 @@
 -- Housekeeping of instances and stored messages.
+--
+-- Instances are found by their date in a lateral subquery for each sequence, in the order of their index. With a plain
+-- join, Postgres may begin with the instances, and read that whole index.
 -- Access: operator.
 
 -- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
@@ -40,12 +43,18 @@ BEGIN
     RETURN cardinality(old);
 END $$;
 
--- Of the given ended instances, returns those whose claims, dead letters and skipped messages are all older than their
--- retention. Without a list, returns any of them. The list keeps the second look to the instances that are locked:
---
---     1. Housekeeping finds removable instances, and locks those that it can.
---     2. A consumer has one of the others, and is storing a message in it.
---     3. Without the list, the DELETE would wait for the consumer, and then delete its new message.
+-- The instances that have ended, and until when their retention and their claims keep them. Stored messages can keep
+-- them for longer. The expired instance of a stream is left to _inbox_keep_streams().
+CREATE OR REPLACE VIEW @extschema@._inbox_ended AS
+SELECT i.id, s.retention, greatest(
+    (SELECT r.ends_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id),
+    (SELECT max(c.since) FROM @extschema@._inbox_retained c WHERE c.instance = i.id) + s.retention) AS kept_until
+FROM @extschema@.sequence_instance i
+LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
+WHERE (i.state = 'CLOSED' OR i.state = 'EXPIRED' AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types))
+    IS TRUE;     -- see sequence_instance_by_expiry
+
+-- Of the given instances, returns those that nothing keeps any more. The answer only lasts for those that are locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -54,21 +63,67 @@ DECLARE
     failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
 BEGIN
     RETURN ARRAY(
-        SELECT i.id
-        FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state IN ('CLOSED', 'EXPIRED')
-          -- A range, so that Postgres expects few rows and uses the index.
-          AND i.retain_until BETWEEN '-infinity' AND now
-          AND (candidates IS NULL OR i.id = ANY (candidates))
-          AND NOT (i.state = 'EXPIRED' AND @extschema@._inbox_is_stream(s.ordering, s.required_types))
-          AND NOT EXISTS (
-              SELECT FROM @extschema@._inbox_retained c WHERE c.instance = i.id AND c.since > now - s.retention)
+        SELECT e.id FROM @extschema@._inbox_ended e
+        WHERE e.id = ANY (candidates) AND e.kept_until <= now
           AND NOT EXISTS (
               SELECT FROM @extschema@.sequenced_message m
-              WHERE m.sequence_instance_id = i.id AND (m.state_changed_at > failed_before
-                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at)))
+              WHERE m.sequence_instance_id = e.id AND (m.state_changed_at > failed_before
+                  OR m.state <> 'SKIPPED' AND NOT @extschema@._inbox_is_dead(m.state, m.next_attempt_at))
+              OFFSET 0)     -- a join may read all messages
         LIMIT batch_size);
+END $$;
+
+-- Moves the date of locked instances that must be kept, so that the next batches do not read them again.
+--
+-- If only a stored message keeps one, its end is not known. The message may be processed, and then its claim lasts for
+-- a retention. Or it expires, and then _inbox_lock_due_instances() finds the instance, whatever its date. The minute
+-- lets a run of housekeeping end even if the retention is very short.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_extend_instances(instances bigint[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    now    timestamptz := clock_timestamp();
+    kept   record;
+    expiry timestamptz;
+BEGIN
+    FOR kept IN SELECT e.* FROM @extschema@._inbox_ended e WHERE e.id = ANY (instances) LOOP
+        expiry := CASE
+            WHEN kept.kept_until > now OR NOT @extschema@._inbox_stores(kept.id) THEN kept.kept_until
+            ELSE now + greatest(kept.retention, '1 minute')
+        END;
+        UPDATE @extschema@.sequence_instance i SET
+            retain_until = expiry,
+            retained_for = expiry - (SELECT r.starts_at FROM @extschema@._inbox_retention r WHERE r.instance = i.id)
+        WHERE i.id = kept.id;
+    END LOOP;
+END $$;
+
+-- Locks and returns a batch of ended instances: those whose last stored message has expired, and then those whose date
+-- has come. Skips locked ones, because a consumer may be storing a message there.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_due_instances(batch_size integer) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    now           timestamptz := clock_timestamp();
+    failed_before timestamptz := now - @extschema@._inbox_read_setting('dead_letter_retention')::interval;
+    freed         bigint[];
+BEGIN
+    freed := ARRAY(
+        SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
+        WHERE m.state_changed_at <= failed_before
+          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
+          AND num_nulls(m.sequence_instance_id) = 0);
+    freed := @extschema@._inbox_removable_instances(freed, batch_size);
+    freed := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (freed) FOR UPDATE SKIP LOCKED);
+    RETURN freed || ARRAY(
+        SELECT i.id
+        FROM @extschema@.sequence_type s
+        CROSS JOIN (VALUES ('CLOSED'), ('EXPIRED')) AS v (state)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = v.state AND o.retain_until <= now AND o.id <> ALL (freed)
+              AND o.state IN ('OPEN', 'CLOSED', 'EXPIRED')     -- the predicate of the index
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        LIMIT batch_size - cardinality(freed));
 END $$;
 
 -- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
@@ -84,22 +139,29 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET state = 'OPEN', closed_at = NULL, retain_until = 'infinity'
     WHERE i.id = ANY (ARRAY(
-        SELECT o.id
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state IN ('OPEN', 'EXPIRED')
-          AND o.retain_until BETWEEN '-infinity' AND now
-        LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED));
+        SELECT d.id
+        FROM @extschema@.sequence_type s
+        CROSS JOIN (VALUES ('OPEN'), ('EXPIRED')) AS v (state)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = v.state AND o.retain_until <= now
+              AND o.state IN ('OPEN', 'CLOSED', 'EXPIRED')     -- the predicate of the index
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS d
+        WHERE @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        LIMIT batch_size));
     GET DIAGNOSTICS changes = ROW_COUNT;
     FOR ended IN
-        SELECT o.id, now + s.retention AS expiry
-        FROM @extschema@.sequence_type s JOIN @extschema@.sequence_instance o ON o.name = s.name
-        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types) AND o.state = 'OPEN'
-          AND o.retain_until = 'infinity'
+        SELECT i.id, s.retention, now + s.retention AS expiry
+        FROM @extschema@.sequence_type s
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = 'OPEN' AND o.retain_until >= 'infinity'
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
         LIMIT batch_size
-        FOR UPDATE OF o SKIP LOCKED
     LOOP
-        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry WHERE i.id = ended.id;
+        UPDATE @extschema@.sequence_instance i SET retain_until = ended.expiry, retained_for = ended.retention
+        WHERE i.id = ended.id;
         changes := changes + 1;
     END LOOP;
     RETURN changes;
@@ -117,19 +179,24 @@ BEGIN
     expired := 0;
     -- An uncommitted claim locks its instance, so this skips the instance.
     FOR overdue IN
-        SELECT i.id, i.name
+        SELECT i.id, s.name
         FROM @extschema@.sequence_type s
-        JOIN @extschema@.sequence_instance i ON i.name = s.name
-        WHERE i.state = 'OPEN' AND i.retain_until BETWEEN '-infinity' AND now AND i.retain_until < now - s.expiry_grace
-          AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
+        CROSS JOIN LATERAL (
+            SELECT o.id FROM @extschema@.sequence_instance o
+            WHERE o.name = s.name AND o.state = 'OPEN' AND o.retain_until < now - s.expiry_grace
+            ORDER BY o.retain_until LIMIT batch_size FOR UPDATE SKIP LOCKED) AS i
+        WHERE NOT @extschema@._inbox_is_stream(s.ordering, s.required_types)
           AND (SELECT true FROM @extschema@.inbox_paused_consumer p WHERE p.consumer = s.name) IS NULL
         LIMIT batch_size
-        FOR UPDATE OF i SKIP LOCKED
     LOOP
         DECLARE
             declared @extschema@.sequence_type := @extschema@._inbox_declaration(overdue.name);
+            ends_at  timestamptz;
         BEGIN
-            IF @extschema@._inbox_is_complete(declared, overdue.id) THEN
+            SELECT r.ends_at INTO ends_at FROM @extschema@._inbox_retention r WHERE r.instance = overdue.id;
+            IF ends_at >= now - declared.expiry_grace THEN     -- the retention was raised
+                PERFORM @extschema@._inbox_apply_retention(declared, overdue.id);
+            ELSIF @extschema@._inbox_is_complete(declared, overdue.id) THEN
                 PERFORM @extschema@._inbox_end_instance(declared, overdue.id, 'CLOSED', false, NULL);
                 closed := closed + 1;
             ELSE
@@ -150,20 +217,22 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_messages(
 LANGUAGE plpgsql AS $$
 DECLARE
     kept  bigint;
+    due   bigint[];
     ended bigint[];
 BEGIN
     -- A new declaration locks this table first and instances later. The same order here prevents a deadlock.
     LOCK TABLE @extschema@.sequence_instance IN ROW EXCLUSIVE MODE;
+    more := @extschema@._inbox_apply_retentions(batch_size);
     kept := @extschema@._inbox_keep_streams(batch_size);
-    more := @extschema@._inbox_expire_stream_claims(batch_size);
+    more := @extschema@._inbox_expire_stream_claims(batch_size) OR more;
     SELECT e.* INTO closed, expired FROM @extschema@._inbox_end_overdue_instances(batch_size) AS e;
 
-    ended := @extschema@._inbox_removable_instances(NULL, batch_size);
-    ended := ARRAY(SELECT i.id FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended) FOR UPDATE SKIP LOCKED);
-    ended := @extschema@._inbox_removable_instances(ended, batch_size);  -- a message may have arrived before the lock
+    due := @extschema@._inbox_lock_due_instances(batch_size);
+    ended := @extschema@._inbox_removable_instances(due, batch_size);  -- a message may have arrived before the lock
     DELETE FROM @extschema@.sequence_instance i WHERE i.id = ANY (ended);
     GET DIAGNOSTICS removed = ROW_COUNT;
+    PERFORM @extschema@._inbox_extend_instances(due);
 
-    more := greatest(kept, closed + expired, removed, @extschema@._inbox_remove_leftovers(batch_size)) >= batch_size
-        OR more;
+    more := greatest(kept, closed + expired, cardinality(due), @extschema@._inbox_remove_leftovers(batch_size))
+        >= batch_size OR more;
 END $$;

@@ -64,8 +64,8 @@ DECLARE
     instance @extschema@.sequence_instance;
 BEGIN
     -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
-    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, next_position)
-    VALUES (declared.name, context, expiry, first)
+    INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, retained_for, next_position)
+    VALUES (declared.name, context, expiry, declared.retention, first)
     ON CONFLICT DO NOTHING
     RETURNING i.* INTO instance;
     RETURN instance;
@@ -128,8 +128,8 @@ DECLARE
     missing text[] := ARRAY(
         SELECT DISTINCT contexts[n] COLLATE "C" FROM unnest(ns) AS n WHERE instances[n] IS NULL ORDER BY 1);
 BEGIN
-    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, next_position)
-    SELECT declared.name, c.context, expiry, first FROM unnest(missing) AS c (context)
+    INSERT INTO @extschema@.sequence_instance (name, context_id, retain_until, retained_for, next_position)
+    SELECT declared.name, c.context, expiry, declared.retention, first FROM unnest(missing) AS c (context)
     ON CONFLICT DO NOTHING;
 END $$;
 
@@ -172,10 +172,12 @@ DECLARE
     expiry timestamptz;
 BEGIN
     IF instance.state <> 'OPEN' THEN
-        expiry := @extschema@._inbox_instance_expiry(declared);
+        -- A pause can have moved the start of its retention into the future. See retention.sql.
+        expiry := greatest(@extschema@._inbox_instance_expiry(declared), instance.retain_until
+            + (declared.retention - coalesce(instance.retained_for, declared.original_retention, declared.retention)));
         UPDATE @extschema@.sequence_instance i
         SET state = 'OPEN', closed_at = NULL, closed_by_operator = false,
-            retain_until = greatest(i.retain_until, expiry)
+            retain_until = expiry, retained_for = declared.retention
         WHERE i.id = instance.id
         RETURNING i.* INTO instance;
     END IF;
@@ -193,7 +195,8 @@ DECLARE
 BEGIN
     UPDATE @extschema@.sequence_instance i SET
         state = CASE i.state WHEN 'OPEN' THEN 'CLOSED' ELSE i.state END, closed_at = coalesce(i.closed_at, now),
-        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END
+        retain_until = CASE i.state WHEN 'OPEN' THEN expiry ELSE i.retain_until END,
+        retained_for = CASE i.state WHEN 'OPEN' THEN declared.retention ELSE i.retained_for END
     WHERE i.id = ANY (instances);
 END $$;
 

@@ -23,7 +23,7 @@ struct Admitted {
     released: bool,
 }
 
-forwarding_function!("inbox_receive_6_wrapper", receive, c"_inbox_receive");
+forwarding_function!("inbox_receive_7_wrapper", receive, c"_inbox_receive");
 
 /// # Safety
 /// The call is one of `inbox_receive(message_type, idempotence_id, context_id, payload, message_key, headers, position, wait)`.

@@ -37,13 +37,15 @@ fn try_claim(
     owner.without_waiting(&db, name, || Some(owner.claim_in_sql(&db, name, id)))
 }
 
-fn receive(call: Call<'_>) -> Fast<pg_sys::Datum> {
+fn in_sql(call: Call<'_>) -> Fast<pg_sys::Datum> {
     checked(call);
     Err(UseSql)
 }
 
-forwarding_function!("inbox_receive_4_wrapper", receive, c"_inbox_receive");
-forwarding_function!("inbox_receive_5_wrapper", receive, c"_inbox_receive");
+forwarding_function!("inbox_receive_4_wrapper", in_sql, c"_inbox_receive");
+forwarding_function!("inbox_receive_5_wrapper", in_sql, c"_inbox_receive");
+forwarding_function!("inbox_receive_6_wrapper", in_sql, c"_inbox_receive");
+forwarding_function!("inbox_take_6_wrapper", in_sql, c"_inbox_take_message");
 
 /// `_inbox_receive_in_order(type, key, context, place)`. Always returns NULL, so the SQL caller does the work. That
 /// caller relies on this function to lock the declarations.

@@ -11,9 +11,9 @@ use crate::base::value::value;
 use crate::base::{Fast, UseSql, require};
 
 static CREATE_INSTANCE: Statement = Statement::new(
-    "INSERT INTO {s}sequence_instance (name, context_id, retain_until, next_position) \
+    "INSERT INTO {s}sequence_instance (name, context_id, retain_until, retained_for, next_position) \
      VALUES ($1, $2, CASE WHEN $5 THEN 'infinity' \
-         ELSE pg_catalog.clock_timestamp() OPERATOR(pg_catalog.+) $3 END, $4) \
+         ELSE pg_catalog.clock_timestamp() OPERATOR(pg_catalog.+) $3 END, $3, $4) \
      ON CONFLICT DO NOTHING \
      RETURNING id",
     &[TEXTOID, TEXTOID, INTERVALOID, INT8OID, BOOLOID],

@@ -2,6 +2,7 @@
 
 mod batches;
 mod budgets;
+mod history;
 mod install;
 mod limits;
 mod lookups;

@@ -5,6 +5,7 @@ mod changes;
 mod gaps_and_history;
 mod ids;
 mod recipes;
+mod retention;
 mod ring;
 mod runbook;
 mod skipped;
@@ -52,13 +53,13 @@ fn warnings(session: &Session, sql: &str) -> Vec<String> {
 }
 
 /// Returns the SQL blocks of a page of the manual that come after this text.
-fn recipes<'a>(page: &'a str, after: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+pub fn recipes<'a>(page: &'a str, after: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let (_, rest) = page.split_once(after).expect(after);
     let blocks = rest.split("```sql\n").skip(1);
     blocks.map(|block| block.split_once("```").unwrap().0)
 }
 
 /// Returns a page of the manual.
-fn manual(page: &str) -> String {
+pub fn manual(page: &str) -> String {
     std::fs::read_to_string(format!("{}/../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }

@@ -91,6 +91,7 @@ fn the_first_retry_of_the_manual_commits_each_context() {
     in_both_editions(|edition| {
         let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
         let operator = &mut edition.session(&[declaration]);
+        operator.run("SELECT inbox_fail('billing', 'no payload', inbox_sequence('billing', 'c'))");
         operator.dead_letter("'billing', '1', 'a', 'x'");
         operator.dead_letter("'billing', '2', 'b', 'x'");
         let handler = &mut Session::new(&operator.database);

@@ -46,3 +46,31 @@ fn an_insert_that_replaces_a_chosen_setting_warns() {
         session.expect("SELECT claim_retention FROM inbox_settings", "7 days");
     });
 }
+
+#[test]
+fn a_retry_without_a_payload_warns() {
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&[ORDER]);
+        session.run(
+            "SELECT inbox_fail('stock', 'bare'), inbox_fail('placed', 'ordered', inbox_sequence('order', 'c')),
+                 inbox_fail('stock', 'whole', payload => 'x')",
+        );
+        session.dead_letter("'stock', 'tombstone', NULL, NULL");
+        for (key, warns) in [
+            ("bare", true),
+            ("ordered", true),
+            ("whole", false),
+            ("tombstone", false),
+        ] {
+            let id = session.number(&format!(
+                "SELECT id FROM inbox_messages WHERE idempotence_id = '{key}'"
+            ));
+            let expected = warns.then(|| format!("message {id} is retried without a payload"));
+            assert_eq!(
+                warnings(session, &format!("SELECT inbox_retry({id})")),
+                expected.as_slice()
+            );
+        }
+        session.expect("SELECT count(*) FROM inbox_dead_letters", "0");
+    });
+}
