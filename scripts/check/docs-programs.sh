@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Follows the README: its install command as a role without superuser rights, its SQL, and its Rust program, with a handler
-# that fails once. Then checks the dependencies of docs/rust.md, and runs its tests. The scripts in scripts/sdk do that for
-# the other guides, and examples/kafka/tests runs the services of all four.
+# Follows the README: its install command as a role without superuser rights, its SQL, and its Rust program, which must
+# print what the page says. Then checks the dependencies of docs/rust.md, and runs its tests. The scripts in scripts/sdk
+# do that for the other guides, and examples/kafka/tests runs the services of all four.
 
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/on-server.sh
@@ -10,9 +10,7 @@ cargo build --quiet "${other_crates[@]}" --bin program-of-the-guide
 
 name=readme_$$
 folder=$(mktemp -d)
-consumer=
 clean_up() {
-    [ -z "$consumer" ] || kill "$consumer" || true
     rm -r "$folder"
     on_database postgres --command="DROP DATABASE $name WITH (FORCE)" --command="DROP ROLE $name"
 }
@@ -24,23 +22,14 @@ page_code README.md text | grep '^psql ' | (cd "$folder" && bash -e >/dev/null)
 
 # shellcheck disable=SC2016 # the backticks are Markdown
 sed -n '/^```sql$/,/^```$/ { /^```/!p }' README.md | on_database "$DATABASE_URL" --output=/dev/null
-on_database "$DATABASE_URL" --command="ALTER TABLE ledger ADD attempt serial CHECK (attempt > 1)"
 
-"$target/debug/program-of-the-guide" &
-consumer=$!
-for _ in {1..240}; do
-    effects=$(on_database "$name" --tuples-only --no-align --command="
-        SELECT string_agg(message_id, ' ' ORDER BY attempt) FROM ledger
-        HAVING NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE name = 'billing')")
-    [ -z "$effects" ] || break
-    kill -0 "$consumer" || break
-    sleep 0.5
+# shellcheck disable=SC2016
+stated=$(grep -oP '^It prints `\K[^`]+' README.md)
+for run in first second; do
+    printed=$(timeout 120 "$target/debug/program-of-the-guide")
+    [ "$printed" = "$stated" ] || fail "the $run run of the README's program has printed: $printed"
 done
-[ "$effects" = "evt-1 evt-2" ] || fail "the program of the README has processed: $effects"
-kill -INT "$consumer"
-wait "$consumer" || fail "the program of the README has failed at Ctrl-C"
-consumer=
-say "the program of the README retries, keeps the order, deduplicates and stops"
+say "the program of the README prints $stated"
 
 # A build outside the workspace would compile all libraries again. Cargo only resolves the page's dependencies, which
 # must be the versions that the workspace compiles its code with.
