@@ -45,3 +45,15 @@ expect "make install does not renew the copy" test -f "$copy/lib/$extension.so" 
 say newer >"$system/bin/postgres"
 set_up
 expect "a new server renews the copy" cmp "$system/bin/postgres" "$copy/bin/postgres"
+
+# chosen_major [VARIABLE=VALUE]: prints the major that the scripts choose with the mock first in the PATH.
+# shellcheck disable=SC2016 # the new shell expands it
+chosen_major() { env -u PG -u PG_CONFIG PATH="$system/bin:$PATH" "$@" bash -c '. scripts/lib/common.sh && say "$PG"'; }
+
+mkdir "$system/conda-meta"
+other=$(($(chosen_major) == 16 ? 17 : 16))
+sed -i "s/PostgreSQL $PG/PostgreSQL $other/" "$system/bin/pg_config"
+expect "conda's Postgres in the PATH is skipped" test "$(chosen_major)" != "$other"
+expect "a user can choose it" test "$(chosen_major PG_CONFIG="$system/bin/pg_config")" = "$other"
+rmdir "$system/conda-meta"
+expect "another one in the PATH is used" test "$(chosen_major)" = "$other"

@@ -36,10 +36,17 @@ toml() { sed -n "/^\[$1\]\$/,/^\[/ s/^$2 = \"\(.*\)\"\$/\1/p" "$root/pgrx.toml";
 
 majors=$(sed -n 's/^\[pg\([0-9]*\)\]$/\1/p' "$root/pgrx.toml" | tr '\n' ' ')
 
+# Prints the pg_config in the PATH, unless it is conda's, which cannot be copied. A user can choose that with PG_CONFIG.
+pg_config_in_path() {
+    local found
+    found=$(command -v pg_config) || return 0
+    [ -d "$(dirname "$(realpath "$found")")/../conda-meta" ] || say "$found"
+}
+
 # Prints the major of the installed server: that of PG_CONFIG, or of the pg_config in the PATH, or else Debian's newest.
 installed_major() {
     local candidate major
-    for candidate in "${PG_CONFIG:-}" pg_config; do
+    for candidate in "${PG_CONFIG:-}" "$(pg_config_in_path)"; do
         [ -x "$("$candidate" --bindir 2>/dev/null)/postgres" ] || continue
         major=$("$candidate" --version | sed 's/^PostgreSQL \([0-9]*\).*/\1/')
         [[ " $majors" != *" $major "* ]] || { say "$major" && return; }

@@ -14,7 +14,7 @@ is_complete() {
 
 # Sets installed_pg_config to an installation of the system that can be used.
 find_postgres() {
-    for installed_pg_config in "${named:-$(toml "$feature" pg_config)}" "${named:-$(command -v pg_config || true)}"; do
+    for installed_pg_config in "${named:-$(toml "$feature" pg_config)}" "${named:-$(pg_config_in_path)}"; do
         ! is_complete "$installed_pg_config" || return 0
     done
     return 1
