@@ -15,7 +15,7 @@ import org.springframework.util.Assert;
     "org.springframework.boot.autoconfigure.jdbc.JdbcTemplateAutoConfiguration", // Spring Boot 3
     "org.springframework.boot.jdbc.autoconfigure.JdbcTemplateAutoConfiguration"})
 @ConditionalOnSingleCandidate(JdbcTemplate.class)
-@Import({WorkersHealth.class, DurationBuckets.class})
+@Import({InboxHealth.class, DurationBuckets.class})
 public class InboxAutoConfiguration {
     @Bean
     @ConditionalOnMissingBean

@@ -29,12 +29,17 @@ public class InboxKafkaAutoConfiguration {
         return new FactoriesByName();
     }
 
+    @Bean
+    StartedListeners sequentialInboxStartedListeners() {
+        return new StartedListeners();
+    }
+
     /** The containers read bytes, and repeat a record until the listener returns. */
     @Bean(defaultCandidate = false)
     @Lazy
     @ConditionalOnMissingBean(name = "inboxListeners")
     ConcurrentKafkaListenerContainerFactory<Object, Object> inboxListeners(BeanFactory beans) {
-        return new KafkaContainers(new KafkaSettings(beans));
+        return new KafkaContainers(new KafkaSettings(beans), beans.getBean(StartedListeners.class));
     }
 
     /** The same for a listener that gets all records of a poll. */
@@ -42,7 +47,7 @@ public class InboxKafkaAutoConfiguration {
     @Lazy
     @ConditionalOnMissingBean(name = "inboxBatchListeners")
     ConcurrentKafkaListenerContainerFactory<Object, Object> inboxBatchListeners(BeanFactory beans) {
-        var factory = new KafkaContainers(new KafkaSettings(beans));
+        var factory = new KafkaContainers(new KafkaSettings(beans), beans.getBean(StartedListeners.class));
         factory.setBatchListener(true);
         return factory;
     }

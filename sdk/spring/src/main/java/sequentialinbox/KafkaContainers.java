@@ -14,9 +14,11 @@ import org.springframework.kafka.support.Acknowledgment;
 /** Makes containers that repeat a record until its listener returns, whatever else the application has configured. */
 final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Object, Object> {
     private final KafkaSettings settings;
+    private final StartedListeners started;
 
-    KafkaContainers(KafkaSettings settings) {
+    KafkaContainers(KafkaSettings settings, StartedListeners started) {
         this.settings = settings;
+        this.started = started;
         settings.applyTo(this);
     }
 
@@ -26,19 +28,7 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
             ((MethodKafkaListenerEndpoint<?, ?>) endpoint).setBatchListener(true);
         }
         var properties = super.createContainerInstance(endpoint).getContainerProperties();
-        return new ConcurrentMessageListenerContainer<>(getConsumerFactory(), properties) {
-            /** Retry topics replace the error handler after the factory has returned the container. */
-            @Override
-            @SuppressWarnings("removal")
-            protected void doStart() {
-                setCommonErrorHandler(new RepeatForever());
-                getContainerProperties().setAsyncAcks(false);
-                // After a rollback, Spring skips a record after ten tries, whatever the error handler.
-                getContainerProperties().setKafkaAwareTransactionManager(null);
-                getContainerProperties().setTransactionManager(null);
-                super.doStart();
-            }
-        };
+        return new KafkaContainer(getConsumerFactory(), properties, started);
     }
 
     /** The listener's signature decides who acknowledges. With the other mode, no offset would ever be committed. */

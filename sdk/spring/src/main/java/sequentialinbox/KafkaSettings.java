@@ -1,5 +1,6 @@
 package sequentialinbox;
 
+import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
@@ -30,6 +31,8 @@ final class KafkaSettings {
     static final String BOOT_4 = "org.springframework.boot.kafka.autoconfigure.";
 
     private static final String DEFAULT_FACTORY = "kafkaListenerContainerFactory";
+    /** Without an interval, one refused login or ACL stops the container for good. The application's own overrides it. */
+    private static final Duration AUTH_RETRY_INTERVAL = Duration.ofSeconds(1);
     private static final List<String> OF_FACTORY = List.of(
         "autoStartup", "batchMessageConverter", "changeConsumerThreadName", "concurrency", "kafkaAdmin",
         "recordMessageConverter", "replyTemplate", "threadNameSupplier");
@@ -61,6 +64,7 @@ final class KafkaSettings {
 
     void applyTo(ConcurrentKafkaListenerContainerFactory<Object, Object> factory) {
         factory.setConsumerFactory(consumers);
+        factory.getContainerProperties().setAuthExceptionRetryInterval(AUTH_RETRY_INTERVAL);
         copy(OF_FACTORY, new DirectFieldAccessor(usual), new BeanWrapperImpl(factory)); // it has no getters
         copy(OF_CONTAINER, new BeanWrapperImpl(usual.getContainerProperties()),
             new BeanWrapperImpl(factory.getContainerProperties()));
@@ -106,6 +110,7 @@ final class KafkaSettings {
         ours.setBeanName("inboxConsumers"); // for the metrics, which one of the listeners registers
         theirs.getListeners().forEach(ours::addListener);
         theirs.getPostProcessors().forEach(ours::addPostProcessor);
+        ours.addPostProcessor(KafkaRewind::around);
         return ours;
     }
 

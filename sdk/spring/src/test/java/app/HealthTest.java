@@ -6,11 +6,12 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import java.time.Duration;
 import java.util.concurrent.CountDownLatch;
 import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.BeanFactory;
 import org.springframework.expression.spel.standard.SpelExpressionParser;
 import sequentialinbox.Inbox;
 
 class HealthTest extends WithDatabase {
-    private static final String EXPOSED = "management.endpoints.web.exposure.include=health";
+    static final String EXPOSED = "management.endpoints.web.exposure.include=health";
 
     @Test
     void itIsDownWhileAllWorkersOfAConsumerAreStuck() throws InterruptedException {
@@ -53,8 +54,12 @@ class HealthTest extends WithDatabase {
         assertFalse(app.containsBean("sequentialInboxHealthIndicator"));
     }
 
-    /** The endpoint's classes depend on the version of Spring Boot. */
     private String health() {
+        return healthOf(app);
+    }
+
+    /** The endpoint's classes depend on the version of Spring Boot. */
+    static String healthOf(BeanFactory app) {
         return new SpelExpressionParser()
             .parseExpression("{healthForPath('sequentialInbox')}.![status.code + ' ' + details.toString()][0]")
             .getValue(app.getBean("healthEndpoint"), String.class);

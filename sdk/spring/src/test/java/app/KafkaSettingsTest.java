@@ -196,12 +196,14 @@ class KafkaSettingsTest extends WithDatabase {
     void safeSettingsAndTheClientsMetricsAreKept() {
         startKafka(One.class, Many.class, Feature.METRICS, "spring.kafka.listener.concurrency=2",
             "spring.kafka.listener.auto-startup=false", "spring.kafka.listener.poll-timeout=77ms",
-            "spring.kafka.listener.change-consumer-thread-name=true");
+            "spring.kafka.listener.change-consumer-thread-name=true",
+            "spring.kafka.listener.auth-exception-retry-interval=7s");
         for (var id : List.of(ONE, MANY)) {
             var container = (ConcurrentMessageListenerContainer<?, ?>) app.getBean(KafkaListenerEndpointRegistry.class)
                 .getListenerContainer(id);
             assertEquals(2, container.getConcurrency());
             assertEquals(77, container.getContainerProperties().getPollTimeout());
+            assertEquals(Duration.ofSeconds(7), container.getContainerProperties().getAuthExceptionRetryInterval());
             assertTrue(container.isChangeConsumerThreadName());
             assertFalse(container.isRunning());
             container.start();

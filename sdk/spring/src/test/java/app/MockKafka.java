@@ -6,7 +6,9 @@ import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.kafka.clients.consumer.Consumer;
@@ -28,6 +30,8 @@ import org.springframework.kafka.core.ConsumerFactory;
 class MockKafka implements BeanPostProcessor {
     private final Map<String, List<ConsumerRecord<Object, Object>>> topics = new ConcurrentHashMap<>();
     private final Map<String, List<Long>> commits = new ConcurrentHashMap<>();
+    private final Map<String, Queue<RuntimeException>> errorsOfPolls = new ConcurrentHashMap<>();
+    private final Map<String, Queue<RuntimeException>> errorsOfCommits = new ConcurrentHashMap<>();
 
     @Override
     @SuppressWarnings("unchecked")
@@ -55,6 +59,17 @@ class MockKafka implements BeanPostProcessor {
         send(topic, Map.of(), texts);
     }
 
+    /** Each of the next polls throws one of them. */
+    void failPolls(String topic, RuntimeException... errors) {
+        errorsOfPolls.put(topic, new ConcurrentLinkedQueue<>(List.of(errors)));
+    }
+
+    /** The same for commits. Returns the errors that are still to come. */
+    Queue<RuntimeException> failCommits(String topic, RuntimeException... errors) {
+        errorsOfCommits.put(topic, new ConcurrentLinkedQueue<>(List.of(errors)));
+        return errorsOfCommits.get(topic);
+    }
+
     List<Long> commits(String topic) {
         return commits.computeIfAbsent(topic, it -> new CopyOnWriteArrayList<>());
     }
@@ -65,6 +80,10 @@ class MockKafka implements BeanPostProcessor {
 
     private synchronized List<ConsumerRecord<Object, Object>> read(String topic, long offset) {
         return topics.getOrDefault(topic, List.of()).stream().skip(offset).toList();
+    }
+
+    private static void throwNext(Queue<RuntimeException> errors) {
+        if (errors != null && !errors.isEmpty()) throw errors.remove();
     }
 
     @SuppressWarnings("deprecation") // Kafka 3 has no other constructor
@@ -87,6 +106,7 @@ class MockKafka implements BeanPostProcessor {
 
         @Override
         public synchronized ConsumerRecords<Object, Object> poll(Duration timeout) {
+            for (var partition : assignment()) throwNext(errorsOfPolls.get(partition.topic()));
             for (var partition : assignment()) read(partition.topic(), position(partition)).forEach(this::addRecord);
             var records = super.poll(timeout);
             if (records.isEmpty()) LockSupport.parkNanos(10_000_000);
@@ -99,6 +119,7 @@ class MockKafka implements BeanPostProcessor {
 
         @Override
         public synchronized void commitSync(Map<TopicPartition, OffsetAndMetadata> offsets, Duration timeout) {
+            for (var partition : offsets.keySet()) throwNext(errorsOfCommits.get(partition.topic()));
             offsets.forEach((partition, next) -> commits(partition.topic()).add(next.offset()));
         }
 

@@ -14,14 +14,14 @@ import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.util.ClassUtils;
 
 /** Registers the health indicator sequentialInbox. It is a proxy, because its interface has moved in Spring Boot 4. */
-final class WorkersHealth implements ImportBeanDefinitionRegistrar {
+final class InboxHealth implements ImportBeanDefinitionRegistrar {
     private static final String NAME = "sequentialInboxHealthIndicator";
-    private static final ClassLoader LOADER = WorkersHealth.class.getClassLoader();
+    private static final ClassLoader LOADER = InboxHealth.class.getClassLoader();
 
     private final BeanFactory beans;
     private final boolean isEnabled;
 
-    WorkersHealth(BeanFactory beans, Environment properties) {
+    InboxHealth(BeanFactory beans, Environment properties) {
         this.beans = beans;
         isEnabled = properties.getProperty("management.health.sequential-inbox.enabled", Boolean.class,
             properties.getProperty("management.health.defaults.enabled", Boolean.class, true));
@@ -49,11 +49,13 @@ final class WorkersHealth implements ImportBeanDefinitionRegistrar {
     }
 
     private Object health(Class<?> type) throws ReflectiveOperationException {
-        var consumers = new TreeMap<String, String>();
+        var states = new TreeMap<String, String>();
         beans.getBeanProvider(Inbox.class).stream().flatMap(it -> it.lifecycle().started()).forEach(workers ->
-            consumers.merge(workers.consumer(), workers.isAlive() ? "UP" : "DOWN", (a, b) -> a.equals(b) ? a : "DOWN"));
-        var builder = type.getMethod(consumers.containsValue("DOWN") ? "down" : "up").invoke(null);
-        builder.getClass().getMethod("withDetails", Map.class).invoke(builder, consumers);
+            states.merge(workers.consumer(), workers.isAlive() ? "UP" : "DOWN", (a, b) -> a.equals(b) ? a : "DOWN"));
+        beans.getBeanProvider(StartedListeners.class).stream().flatMap(StartedListeners::namesOfDead)
+            .forEach(name -> states.put("listener " + name, "DOWN"));
+        var builder = type.getMethod(states.containsValue("DOWN") ? "down" : "up").invoke(null);
+        builder.getClass().getMethod("withDetails", Map.class).invoke(builder, states);
         return builder.getClass().getMethod("build").invoke(builder);
     }
 }

@@ -1,0 +1,68 @@
+package sequentialinbox;
+
+import org.aopalliance.intercept.MethodInterceptor;
+import org.aopalliance.intercept.MethodInvocation;
+import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRecords;
+import org.apache.kafka.common.errors.RebalanceInProgressException;
+import org.springframework.aop.framework.ProxyFactory;
+
+/**
+ * Seeks back to the records that Spring Kafka drops in this race:
+ * <ol>
+ * <li>A commit of offsets meets a rebalance, so the container defers it.
+ * <li>The next poll returns records, and the container repeats the commit before it calls the listener.
+ * <li>That commit is refused or times out. The container polls on, and no error handler gets the records.
+ * </ol>
+ * Only the container's thread polls and commits.
+ */
+final class KafkaRewind implements MethodInterceptor {
+    private final Consumer<?, ?> consumer;
+    private boolean isCommitDeferred;
+    /** The records of step 2, until the next commit or poll. */
+    private ConsumerRecords<?, ?> atRisk = ConsumerRecords.empty();
+
+    private KafkaRewind(Consumer<?, ?> consumer) {
+        this.consumer = consumer;
+    }
+
+    @SuppressWarnings("unchecked")
+    static Consumer<Object, Object> around(Consumer<Object, Object> consumer) {
+        var proxies = new ProxyFactory(consumer);
+        proxies.addAdvice(new KafkaRewind(consumer));
+        return (Consumer<Object, Object>) proxies.getProxy(consumer.getClass().getClassLoader());
+    }
+
+    @Override
+    public Object invoke(MethodInvocation call) throws Throwable {
+        return switch (call.getMethod().getName()) {
+            case "poll" -> poll(call);
+            case "commitSync" -> commit(call);
+            default -> call.proceed();
+        };
+    }
+
+    private Object poll(MethodInvocation call) throws Throwable {
+        atRisk = ConsumerRecords.empty();
+        var records = (ConsumerRecords<?, ?>) call.proceed();
+        if (isCommitDeferred) atRisk = records;
+        isCommitDeferred = false;
+        return records;
+    }
+
+    private Object commit(MethodInvocation call) throws Throwable {
+        try {
+            return call.proceed();
+        } catch (RebalanceInProgressException error) {
+            isCommitDeferred = true;
+            throw error;
+        } catch (RuntimeException error) {
+            for (var partition : consumer.assignment()) {
+                atRisk.records(partition).stream().findFirst().ifPresent(it -> consumer.seek(partition, it.offset()));
+            }
+            throw error;
+        } finally {
+            atRisk = ConsumerRecords.empty();
+        }
+    }
+}

@@ -1,0 +1,28 @@
+package sequentialinbox;
+
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.stream.Stream;
+
+/** The listeners that should be running. It names no class of Kafka, because the health indicator loads it. */
+final class StartedListeners {
+    interface Listener {
+        String name();
+
+        boolean hasDied();
+    }
+
+    private final Set<Listener> all = ConcurrentHashMap.newKeySet();
+
+    void add(Listener listener) {
+        all.add(listener);
+    }
+
+    void remove(Listener listener) {
+        all.remove(listener);
+    }
+
+    Stream<String> namesOfDead() {
+        return all.stream().filter(Listener::hasDied).map(Listener::name);
+    }
+}

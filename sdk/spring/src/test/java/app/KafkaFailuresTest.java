@@ -1,0 +1,165 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.stream.Stream;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.clients.consumer.NoOffsetForPartitionException;
+import org.apache.kafka.common.errors.FencedInstanceIdException;
+import org.apache.kafka.common.errors.GroupAuthorizationException;
+import org.apache.kafka.common.errors.RebalanceInProgressException;
+import org.apache.kafka.common.errors.SaslAuthenticationException;
+import org.apache.kafka.common.errors.TimeoutException;
+import org.apache.kafka.common.errors.TopicAuthorizationException;
+import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.MethodSource;
+import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
+import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
+import org.springframework.kafka.listener.ConsumerSeekAware;
+import org.springframework.kafka.listener.MessageListener;
+
+/** After an error, a listener either reads on without a gap, or the health indicator is down. */
+class KafkaFailuresTest extends WithApplication {
+    private static final String TOPIC = "events";
+    private static final String UP = "UP {}";
+    private static final String DOWN = "DOWN {listener orders=DOWN}";
+
+    private final List<Long> offsets = new CopyOnWriteArrayList<>();
+    private MockKafka kafka;
+    private ConcurrentMessageListenerContainer<?, ?> container;
+
+    @Override
+    Object[] parts() {
+        return new Object[] {Feature.KAFKA, Feature.HEALTH, MockKafka.class, HealthTest.EXPOSED,
+            "logging.level.org.springframework.kafka=off"};
+    }
+
+    @BeforeEach
+    void createContainer() {
+        kafka = app.getBean(MockKafka.class);
+        offsets.clear();
+        ConcurrentKafkaListenerContainerFactory<?, ?> factory =
+            app.getBean("inboxListeners", ConcurrentKafkaListenerContainerFactory.class);
+        container = factory.createContainer(TOPIC);
+        container.setBeanName("orders");
+        listen(record -> offsets.add(record.offset()));
+    }
+
+    @AfterEach
+    void destroyContainer() {
+        container.destroy();
+    }
+
+    static Stream<RuntimeException> refusals() {
+        return Stream.of(new TopicAuthorizationException("no ACL"), new SaslAuthenticationException("wrong password"));
+    }
+
+    @ParameterizedTest
+    @MethodSource("refusals")
+    void itResumesAfterARefusal(RuntimeException error) throws InterruptedException {
+        kafka.failPolls(TOPIC, error);
+        kafka.send(TOPIC, "a", "b");
+        container.start();
+        assertReads(0L, 1L);
+    }
+
+    static Stream<RuntimeException> errorsOfCommits() {
+        return Stream.of(new GroupAuthorizationException("no ACL"), new TimeoutException());
+    }
+
+    /** Each record has its own poll. The commit of "a" is deferred, and fails between the poll of "b" and its listener. */
+    @ParameterizedTest
+    @MethodSource("errorsOfCommits")
+    void aFailedCommitAfterARebalanceSkipsNoRecord(RuntimeException error) throws InterruptedException {
+        container.getContainerProperties().setAuthExceptionRetryInterval(Duration.ofMillis(1));
+        listen(record -> {
+            offsets.add(record.offset());
+            if (record.offset() == 0) kafka.send(TOPIC, "b");
+        });
+        var errors = kafka.failCommits(TOPIC, new RebalanceInProgressException(), error);
+        kafka.send(TOPIC, "a");
+        container.start();
+        await(errors::isEmpty);
+        kafka.send(TOPIC, "c");
+        assertReads(0L, 1L, 2L);
+    }
+
+    static Stream<RuntimeException> fatalErrors() {
+        return Stream.of(new FencedInstanceIdException("a twin"), new NoOffsetForPartitionException(List.of()));
+    }
+
+    @ParameterizedTest
+    @MethodSource("fatalErrors")
+    void itIsDownFromAFatalErrorUntilItsRestart(RuntimeException error) throws InterruptedException {
+        kafka.failPolls(TOPIC, error);
+        kafka.send(TOPIC, "a");
+        container.start();
+        await(() -> !container.isRunning());
+        assertEquals(DOWN, health());
+        container.start();
+        assertReads(0L);
+    }
+
+    @Test
+    void itIsDownFromAnErrorOfTheJvmUntilItIsDestroyed() throws InterruptedException {
+        listen(record -> {
+            throw new NoClassDefFoundError();
+        });
+        kafka.send(TOPIC, "a");
+        container.start();
+        await(() -> !container.isRunning());
+        assertEquals(DOWN, health());
+        container.destroy();
+        assertEquals(UP, health());
+    }
+
+    @Test
+    void itIsDownIfItsThreadDiesBeforeTheFirstPoll() throws InterruptedException {
+        class Seeking implements MessageListener<byte[], byte[]>, ConsumerSeekAware {
+            @Override
+            public void onMessage(ConsumerRecord<byte[], byte[]> record) {}
+
+            @Override
+            public void registerSeekCallback(ConsumerSeekCallback callback) {
+                throw new IllegalStateException();
+            }
+        }
+        listen(new Seeking());
+        container.start();
+        await(() -> health().equals(DOWN));
+        assertTrue(container.isInExpectedState(), "Spring has noticed it too");
+    }
+
+    @Test
+    void itIsUpIfItRestsOnPurpose() {
+        assertEquals(UP, health());
+        container.start();
+        container.pause();
+        assertEquals(UP, health());
+        container.getContainers().get(0).stop();
+        assertEquals(UP, health());
+        container.stop();
+        assertEquals(UP, health());
+    }
+
+    private void listen(MessageListener<byte[], byte[]> listener) {
+        container.setupMessageListener(listener);
+    }
+
+    private void assertReads(Long... expected) throws InterruptedException {
+        await(() -> kafka.commits(TOPIC).contains((long) expected.length) || !container.isRunning());
+        assertEquals(List.of(expected), offsets);
+        assertEquals(UP, health());
+    }
+
+    private String health() {
+        return HealthTest.healthOf(app);
+    }
+}
