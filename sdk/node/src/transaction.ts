@@ -1,5 +1,6 @@
-import type { DatabaseError, Pool, PoolClient, PoolConfig, QueryResultRow } from "pg";
+import type { DatabaseError, Pool, PoolClient, PoolConfig, QueryResult, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
+import { checkOut, isReady } from "./checkout.js";
 import { Commits, DEADLINE_MS, DeadlineError } from "./deadlines.js";
 import { chainOf, sqlstateOf } from "./errors.js";
 import { log } from "./log.js";
@@ -15,17 +16,6 @@ function commitFor(client: PoolClient & { connectionParameters?: PoolConfig }): 
   return client.connectionParameters?.query_timeout ? { text: "COMMIT", query_timeout: MAX_TIMER_MS } : "COMMIT";
 }
 
-/**
- * The server can end a session so soon that pg reads the error together with the login's last reply. The pool has
- * removed its listener by then, and ours comes only after an await, so the error would end the process.
- */
-function guardHandover(client: PoolClient): void {
-  const leaveToFirstQuery = (): void => {};
-  client.on("error", leaveToFirstQuery);
-  setImmediate(() => client.off("error", leaveToFirstQuery));
-}
-
-const guardedPools = new WeakSet<Pool>();
 const refusals = new WeakSet<object>();
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
@@ -69,17 +59,20 @@ export class Transaction {
   #state: "open" | "released" | "discarded" = "open";
   #killed: Promise<void> | undefined;
   #reject = (_reason: Error): void => {};
-  /** As the server has last reported it. "I" is kept, because a later BEGIN would start another transaction. */
+  /** As the server has last reported it. */
   #status: string | undefined;
+  /** How many answers have reported no transaction. That of our COMMIT must be the only one. */
+  #idleAnswers = 0;
   readonly #onError = (error: Error): void => void (this.lost ??= error);
   readonly #onServerError = (error: DatabaseError): void => void (error.severity === "FATAL" && this.#onError(error));
-  readonly #onReady = ({ status }: { status: string }): void => void (this.#status = this.#status === "I" ? "I" : status);
+  readonly #onReady = ({ status }: { status: string }): void => {
+    this.#status = status;
+    if (status === "I") this.#idleAnswers++;
+  };
 
   static async connect(database: Database): Promise<Transaction> {
-    const { pool } = database;
-    if (!guardedPools.has(pool)) guardedPools.add(pool.on("connect", guardHandover));
     try {
-      return new Transaction(database, await pool.connect());
+      return new Transaction(database, await checkOut(database.pool, database.logger));
     } catch (error) {
       refusals.add(Object(error));
       outages.add(Object(error));
@@ -92,9 +85,9 @@ export class Transaction {
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
-  /** Whether the server has reported the end of the transaction. */
+  /** Whether the server has reported the end of the transaction. A later BEGIN would start another one. */
   get hasEnded(): boolean {
-    return this.#status === "I";
+    return this.#idleAnswers > 0;
   }
 
   /** Commits if `work` resolves, and otherwise rolls back. */
@@ -127,12 +120,28 @@ export class Transaction {
     this.client.connection?.on("readyForQuery", this.#onReady).on("errorMessage", this.#onServerError);
     const result = await work(shown);
     this.#isCommitting = true;
-    await (isLocal ? this.query("COMMIT") : commits.run(this.#database.leaseMs, (ms) => this.query("COMMIT", [], ms)));
+    await (isLocal ? this.#commit(DEADLINE_MS) : commits.run(this.#database.leaseMs, (ms) => this.#commit(ms)));
     this.#release("released");
     return result;
   }
 
+  /**
+   * Every outcome passes through here. COMMIT raises no error if the transaction has already ended or failed, or if a
+   * wrapper of the pool has turned it into the release of a savepoint.
+   */
+  async #commit(deadlineMs: number): Promise<void> {
+    const { command } = await this.#send("COMMIT", [], deadlineMs);
+    if (command === "ROLLBACK" || (this.#status !== undefined && this.#idleAnswers !== 1)) {
+      throw (this.lost ??= new Error("COMMIT has not committed: the pool must not share a connection, or wrap it in a transaction"));
+    }
+  }
+
   async query<Row extends QueryResultRow>(text: string, values: unknown[] = [], deadlineMs = DEADLINE_MS): Promise<Row[]> {
+    const results = await this.#send<Row>(text, values, deadlineMs);
+    return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
+  }
+
+  async #send<Row extends QueryResultRow>(text: string, values: unknown[], deadlineMs: number): Promise<QueryResult<Row>> {
     this.#checkUsable();
     let silence: Error | undefined;
     let verdict: NodeJS.Immediate | undefined;
@@ -146,8 +155,7 @@ export class Transaction {
     try {
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
       const query = values.length > 0 ? { text, values, types: ownParsers } : text;
-      const results = await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
-      return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
+      return await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
     } catch (error) {
       // The database is read-only, or short of resources. In a handler's code, the message may be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
@@ -165,9 +173,8 @@ export class Transaction {
    */
   async checkIntact(): Promise<void> {
     this.#checkUsable();
-    const isIdle = (this.client as { readyForQuery?: boolean }).readyForQuery;
     try {
-      if (!isIdle || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
+      if (!isReady(this.client) || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
     } catch (error) {
       if (!this.hasEnded) throw error;
     }
