@@ -1,6 +1,7 @@
 // Turns a handler that takes an ORM's transaction into a Handler. The ORM begins that transaction on our connection, in
 // its usual way. Its types are inferred from the arguments, so that the package needs none of the ORMs.
-// `Input` is a message, or inside bulk() a list of them.
+// `Input` is a message, or inside bulk() a list of them. Each wrapper has a last overload without it, because
+// ReturnType<> and Parameters<> read that one, and would take `Input` for unknown.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { Pool, type PoolClient } from "pg";
@@ -11,39 +12,61 @@ import { nestingOf } from "./loan.js";
 import type { Message } from "./message.js";
 import { MAX_TIMER_MS } from "./time.js";
 
-type OrmHandler<Tx, Input> = (tx: Tx, message: Input, signal: AbortSignal) => Promise<unknown>;
+type OrmHandler<Tx, Input = Message> = (tx: Tx, message: Input, signal: AbortSignal) => Promise<unknown>;
 type Body<Tx> = (tx: Tx) => Promise<unknown>;
+
+/**
+ * `Input`, or `Message` while that is not inferred yet. In `withKnex(knex, traced(async (trx, message) => …))`, tsc types
+ * the inner call with `never` for `Input`, instead of its default. If the caller's own `Input` is generic, tsc ignores a
+ * branch that is `any`, so the result stays assignable to it.
+ */
+type OrMessage<Input, IsInferred = [Input] extends [never] ? any : true> = IsInferred extends true ? Input : Message;
+
+type Drizzle<Tx> = { transaction(body: Body<Tx>): Promise<unknown> };
+type Kysely<Tx> = { transaction(): { execute(body: Body<Tx>): Promise<unknown> } };
+type Prisma<Tx> = { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> };
+type EntityManager = { transaction(body: Body<unknown>): Promise<unknown> };
+type DataSource<Tx> = { createQueryRunner(): { manager: Tx; connect(): Promise<unknown> } };
+type Knex<Tx> = { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> };
 
 /** `withDrizzle((pool) => drizzle(pool, { schema }), async (tx, message) => …)` */
 export function withDrizzle<Tx, Input = Message>(
-  create: (pool: Pool) => { transaction(body: Body<Tx>): Promise<unknown> },
-  handle: OrmHandler<Tx, Input>,
-): Handler<Input> {
+  create: (pool: Pool) => Drizzle<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input>;
+export function withDrizzle<Tx>(create: (pool: Pool) => Drizzle<Tx>, handle: OrmHandler<Tx>): Handler;
+export function withDrizzle<Tx>(create: (pool: Pool) => Drizzle<Tx>, handle: OrmHandler<Tx>): Handler {
   return withLendingPool(create, handle, (drizzle, body) => drizzle.transaction(body));
 }
 
 /** `withKysely((pool) => new Kysely<Database>({ dialect: new PostgresDialect({ pool }) }), async (trx, message) => …)` */
 export function withKysely<Tx, Input = Message>(
-  create: (pool: Pool) => { transaction(): { execute(body: Body<Tx>): Promise<unknown> } },
-  handle: OrmHandler<Tx, Input>,
-): Handler<Input> {
+  create: (pool: Pool) => Kysely<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input>;
+export function withKysely<Tx>(create: (pool: Pool) => Kysely<Tx>, handle: OrmHandler<Tx>): Handler;
+export function withKysely<Tx>(create: (pool: Pool) => Kysely<Tx>, handle: OrmHandler<Tx>): Handler {
   return withLendingPool(create, handle, (kysely, body) => kysely.transaction().execute(body));
 }
 
 /** `withPrisma((pool) => new PrismaClient({ adapter: new PrismaPg(pool) }), async (tx, message) => …)` */
 export function withPrisma<Tx, Input = Message>(
-  create: (pool: Pool) => { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> },
-  handle: OrmHandler<Tx, Input>,
-): Handler<Input> {
+  create: (pool: Pool) => Prisma<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input>;
+export function withPrisma<Tx>(create: (pool: Pool) => Prisma<Tx>, handle: OrmHandler<Tx>): Handler;
+export function withPrisma<Tx>(create: (pool: Pool) => Prisma<Tx>, handle: OrmHandler<Tx>): Handler {
   const limits = { maxWait: MAX_TIMER_MS, timeout: MAX_TIMER_MS }; // the policy has the timeout, and Prisma's is 5 seconds
   return withLendingPool(create, handle, (prisma, body) => prisma.$transaction(body, limits));
 }
 
 /** `withTypeOrm(dataSource, async (manager, message) => …)` */
-export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): Promise<unknown> }, Input = Message>(
-  dataSource: { createQueryRunner(): { manager: Manager; connect(): Promise<unknown> } },
-  handle: OrmHandler<Manager, Input>,
-): Handler<Input> {
+export function withTypeOrm<Tx extends EntityManager, Input = Message>(
+  dataSource: DataSource<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input>;
+export function withTypeOrm<Tx extends EntityManager>(dataSource: DataSource<Tx>, handle: OrmHandler<Tx>): Handler;
+export function withTypeOrm<Tx extends EntityManager>(dataSource: DataSource<Tx>, handle: OrmHandler<Tx>): Handler {
   if (typeof dataSource?.createQueryRunner !== "function") throw wrongType("the first argument", "a DataSource", dataSource);
   return inTransaction(handle, (db, body) => {
     const runner = dataSource.createQueryRunner();
@@ -53,10 +76,9 @@ export function withTypeOrm<Manager extends { transaction(body: Body<unknown>): 
 }
 
 /** `withKnex(knex, async (trx, message) => …)` */
-export function withKnex<Tx, Input = Message>(
-  knex: { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> },
-  handle: OrmHandler<Tx, Input>,
-): Handler<Input> {
+export function withKnex<Tx, Input = Message>(knex: Knex<Tx>, handle: OrmHandler<Tx, OrMessage<Input>>): Handler<Input>;
+export function withKnex<Tx>(knex: Knex<Tx>, handle: OrmHandler<Tx>): Handler;
+export function withKnex<Tx>(knex: Knex<Tx>, handle: OrmHandler<Tx>): Handler {
   if (typeof knex?.transaction !== "function") throw wrongType("the first argument", "an instance of Knex", knex);
   return inTransaction(handle, (db, body) => knex.transaction(body, { connection: db }));
 }
@@ -69,12 +91,9 @@ export function originalOf(handle: object): object {
   return originals.get(inner) ?? inner;
 }
 
-function inTransaction<Tx, Input>(
-  handle: OrmHandler<Tx, Input>,
-  transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>,
-): Handler<Input> {
+function inTransaction<Tx>(handle: OrmHandler<Tx>, transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>): Handler {
   checkWrappable(handle);
-  const handler: Handler<Input> = async (db, message, signal = new AbortController().signal) => {
+  const handler: Handler = async (db, message, signal = new AbortController().signal) => {
     let result: Promise<unknown> | undefined;
     nestingOf(db)?.shareNext();
     await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message, signal))));
@@ -88,11 +107,11 @@ function inTransaction<Tx, Input>(
 const offers = new AsyncLocalStorage<PoolClient[]>();
 
 /** For ORMs that take connections only from their pool. They get one that has nothing but the handler's connection. */
-function withLendingPool<Orm, Tx, Input>(
+function withLendingPool<Orm, Tx>(
   create: (pool: Pool) => Orm,
-  handle: OrmHandler<Tx, Input>,
+  handle: OrmHandler<Tx>,
   transact: (orm: Orm, body: Body<Tx>) => Promise<unknown>,
-): Handler<Input> {
+): Handler {
   if (typeof create !== "function") throw wrongType("the first argument", "a function that makes a client from a pool", create);
   const refuse = (): Promise<never> => Promise.reject(new Error("this client only begins the handler's transaction: use that"));
   const orm = create(Object.assign(new Pool(), { connect: async () => offers.getStore()?.pop() ?? refuse(), query: refuse }));

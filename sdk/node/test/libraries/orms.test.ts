@@ -223,6 +223,23 @@ test("the types of a wrapped handler for single messages need no consumer around
   for (const [id, handle] of [inferred, wider, explicit].entries()) assert.equal(await billing(handle).process({ id }), "processed");
 });
 
+test("the message's type survives ReturnType, a generic wrapper inside, and a generic function around", async () => {
+  const traced = <Args extends unknown[]>(handle: (...args: Args) => Promise<unknown>) => handle;
+  const around = <Input>(handle: (input: Input) => Promise<unknown>): Handler<Input> => withKnex(knex, (_, input) => handle(input));
+  const inferred = [
+    withDrizzle(createDrizzle, traced(async (_, message) => typed(message).id)),
+    withKysely(createKysely, traced(async (_, message) => typed(message).id)),
+    withPrisma(createPrisma, traced(async (_, message) => typed(message).id)),
+    withTypeOrm(dataSource, traced(async (_, message) => typed(message).id)),
+    withKnex(knex, traced(async (_, message) => typed(message).id)),
+    bulk(withKnex(knex, traced(async (_, list) => typed(list).length))),
+    bulk(around(async (list) => typed(list).length)),
+  ];
+  type Wrapper = typeof withDrizzle | typeof withKysely | typeof withPrisma | typeof withTypeOrm | typeof withKnex;
+  const annotated: ReturnType<Wrapper> = async (_, message) => typed(message).id;
+  for (const [id, handle] of [...inferred, annotated].entries()) assert.equal(await billing(handle).process({ id }), "processed");
+});
+
 for (const isBulk of [false, true]) {
   test(`wrapped ${isBulk ? "bulk handlers" : "handlers"} under one name are told apart`, async () => {
     const [logger, stop, pay] = [memoryLogger(), new AbortController(), async () => "paid"];
