@@ -1,11 +1,11 @@
 import { Permanent } from "sequential-inbox";
 
-export function skuOf({ payload }) {
+export function skuOf(message) {
   try {
-    const { sku } = JSON.parse(payload);
+    const { sku } = JSON.parse(message.payload);
     if (Number.isInteger(sku)) return sku;
   } catch {} // invalid JSON has no sku either
-  throw new Permanent("the payload has no sku");
+  throw new Permanent("the payload has no sku", { about: message });
 }
 
 export async function reserve(db, message) {

@@ -1,12 +1,15 @@
-// Handlers that get a list of messages, and how a failed list is split to find its bad message (W43).
+// Handlers that get a list of messages (W43).
 
-import { checkHandler, type Handler, type HandlerWithSignal } from "./handler.js";
+import type { PoolClient } from "pg";
+import { checkHandler, type HandlerWithSignal } from "./handler.js";
 import { payloadBytes, type Job, type Message } from "./message.js";
 import { MAX_PAYLOAD_BYTES } from "./policy.js";
 
 /** With `concurrency`, shorter lists would only keep more CPUs busy. */
 export const MIN_MESSAGES_PER_TASK = 100;
-const PARTS = 8;
+
+/** The type of a method has bivariant parameters, so a variable of this type can also hold a plain Handler. */
+type BulkHandler = { handle(db: PoolClient, messages: Message | Message[], signal?: AbortSignal): Promise<unknown> }["handle"];
 
 const listHandlers = new WeakMap<object, HandlerWithSignal<Message[]>>();
 
@@ -16,13 +19,14 @@ const listHandlers = new WeakMap<object, HandlerWithSignal<Message[]>>();
  * repeated in parts, so only a message that fails by itself uses an attempt.
  *
  * Put other wrappers inside, as in `bulk(withKnex(knex, handle))`. A wrapper around bulk() would hide it from the
- * consumer, and each list would have one message.
+ * consumer, and each list would have one message. A dispatcher or a test can call the result with a message or a list.
  */
-export function bulk(handle: HandlerWithSignal<Message[]>): Handler {
+export function bulk(handle: HandlerWithSignal<Message[]>): BulkHandler {
   checkWrappable(handle);
-  const handleOne: Handler = (db, message, signal = new AbortController().signal) => handle(db, [message], signal);
-  listHandlers.set(handleOne, handle);
-  return handleOne;
+  const handler: BulkHandler = (db, messages, signal = new AbortController().signal) =>
+    handle(db, Array.isArray(messages) ? messages : [messages], signal);
+  listHandlers.set(handler, handle);
+  return handler;
 }
 
 /** Returns the argument of bulk(), or nothing for a handler of single messages. */
@@ -44,20 +48,4 @@ export function nextList(jobs: Job[], size: number): Job[] {
     if (job.endsPart || list.length === size) break;
   }
   return list;
-}
-
-export function splitAfterFailure(list: Job[]): void {
-  const length = Math.ceil(list.length / PARTS);
-  for (const [index, job] of list.entries()) job.endsPart = (index + 1) % length === 0 || index + 1 === list.length;
-}
-
-/**
- * An outage has no bad message to search for. The first job runs by itself, which rejects if the outage lasts, and the
- * rest stay one list. After a second outage they go one by one, or each job could cost another try of the whole rest.
- */
-export function splitAfterOutage(list: Job[]): void {
-  for (const [index, job] of list.entries()) {
-    job.endsPart ||= index === 0 || job.hasMetOutage;
-    job.hasMetOutage = true;
-  }
 }

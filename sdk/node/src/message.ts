@@ -2,6 +2,7 @@
 
 import { types } from "node:util";
 import { wrongType } from "./errors.js";
+import type { Search } from "./search.js";
 import { traceHeaders } from "./telemetry.js";
 import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
 
@@ -58,6 +59,10 @@ export interface Job {
   runsAlone: "suspect" | "failed" | undefined;
   /** A list for a bulk handler ends after this job, because a longer one has failed. */
   endsPart?: boolean;
+  /** How often its lists were split only at the message that the handler has named. */
+  hints?: number;
+  /** The search of the last list that has failed with this job. */
+  search?: Search;
   /** An outage has failed a list with this job. */
   hasMetOutage?: boolean;
 }

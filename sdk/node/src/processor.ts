@@ -2,7 +2,7 @@
 
 import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
-import { nextList, splitAfterFailure, splitAfterOutage } from "./bulk.js";
+import { nextList } from "./bulk.js";
 import { decisionOf, isInterruption, kindOf, mayBeInvalid, Postpone } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
@@ -10,6 +10,7 @@ import type { Loan } from "./loan.js";
 import { logFailure, warnOnce } from "./log.js";
 import { payloadBytes, type Job } from "./message.js";
 import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
+import { splitAfterFailure, splitAfterOutage } from "./search.js";
 import { Span } from "./telemetry.js";
 import { nextTurn, now } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
@@ -92,7 +93,9 @@ export class Processor {
     if (first === undefined) return [];
     if (this.#settings.isBulk) {
       const list = nextList(jobs, this.size);
-      return list.length > 1 ? this.#processList(list, connected) : [await this.process(first, connected)];
+      const outcomes = list.length > 1 ? await this.#processList(list, connected) : [await this.process(first, connected)];
+      this.#warnOfFruitlessSearch(jobs, outcomes);
+      return outcomes;
     }
     const batch = nextBatch(jobs, this.size);
     if (batch.length >= MIN_BATCH) return this.#processBatch(batch, connected);
@@ -192,8 +195,18 @@ export class Processor {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
-      else splitAfterFailure(jobs);
+      else splitAfterFailure(jobs, error);
       return [];
+    }
+  }
+
+  /** Nothing else would tell of a handler that cannot cope with a list, such as an upsert that names a key twice. */
+  #warnOfFruitlessSearch(jobs: Job[], outcomes: Outcome[]): void {
+    for (const [index, outcome] of outcomes.entries()) {
+      const search = jobs[index]?.search;
+      if (search && (outcome === "processed" || outcome === "not_taken") && --search.left === 0) {
+        warnOnce(this.#settings, `lists fail although each of their messages succeeds: ${search.reason}`);
+      }
     }
   }
 

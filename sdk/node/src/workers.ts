@@ -218,9 +218,11 @@ export class Workers {
       while (left.length > 0 && !this.#stop.aborted) {
         const before = left.length;
         left = await this.#workOnNext(left);
+        // The next poll would know nothing of the parts, and the whole list would fail again.
+        const isSearching = left.some((it) => it.endsPart);
         // If a slow batch that has failed were given back, its bad message might never run by itself.
         if (left.length === before) end = now() + SHARE_MS;
-        else if (now() > end || gate.isClosed()) break;
+        else if ((now() > end && !isSearching) || gate.isClosed()) break;
       }
     } catch (error) {
       const [failed] = left;

@@ -60,6 +60,9 @@ async function handle(name: string, db: pg.PoolClient, m: Message, signal: Abort
     case "crash": return process.kill(process.pid, "SIGKILL");
     case "idle": return loseConnection(db);
     case "permanent": throw new Permanent("the handler refused");
+    case "permanent_about": throw new Permanent("the handler refused", { about: m });
+    case "permanent_about_stranger": throw new Permanent("the handler refused", { about: { id: "stranger" } });
+    case "postpone_about": return wrap(new Postpone(HOUR_MS, { about: m }));
     case "postpone":
     case "postpone_number": throw new Postpone(HOUR_MS);
     case "postpone_forever": throw new Postpone(Infinity);
