@@ -4,7 +4,7 @@ import type { Pool } from "pg";
 import { MIN_BATCH } from "./batch-size.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import type { Job } from "./message.js";
-import { holdsPermit, Permits } from "./permits.js";
+import { Permits } from "./permits.js";
 import type { Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { isRefusedConnection } from "./transaction.js";
@@ -18,44 +18,48 @@ interface Entry {
 /** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
-  const concurrency = holdsPermit() ? 1 : settings.concurrency;
-  const permits = concurrency === 1 ? Permits.unlimited : Permits.of(pool);
+  const concurrency = Permits.ofTasks(pool).isHeld ? 1 : settings.concurrency;
+  const permits = concurrency === 1 ? Permits.unlimited : Permits.ofTasks(pool);
   // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
   const runsInTurn = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
   const groups = runsInTurn ? [entries] : groupsOf(entries);
   const worthwhile = settings.isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity;
   const tasks = Math.min(concurrency, worthwhile, groups.length, permits.total);
+  // What is left of shares between their transactions. Merged with other groups, the parts of a search would get mixed.
+  const begun: Entry[][] = [];
   const outcomes: Outcome[] = [];
   const errors: unknown[] = [];
   // Without this, a finished call would wait until its idle tasks had passed the queue for permits.
   const finished = new AbortController();
   let unfinished = jobs.length;
 
-  /** Returns whether the task can go on. */
-  async function processShare(isOnlyTask: boolean): Promise<boolean> {
+  /**
+   * Runs one message, batch or list, and returns whether the task can go on. A permit lasts no longer, or workers and
+   * other calls would wait for a whole context.
+   */
+  async function step(isOnlyTask: boolean): Promise<boolean> {
     const size = Math.min(processor.size, Math.ceil(jobs.length / tasks));
-    const share = takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
+    const share = begun.pop() ?? takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
+    if (share.length === 0 || errors.length > 0) return false;
     try {
-      while (share.length > 0 && errors.length === 0) {
-        // If the processor connected, it would postpone a message after a refusal, although another task could run it.
-        const connected = isOnlyTask ? undefined : await processor.inbox.connect();
-        const next = await processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
-        for (const outcome of next) outcomes[share.shift()!.index] = outcome;
-        unfinished -= next.length;
-      }
+      // If the processor connected, it would postpone a message after a refusal, although another task could run it.
+      const connected = isOnlyTask ? undefined : await processor.inbox.connect();
+      const next = await processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
+      for (const outcome of next) outcomes[share.shift()!.index] = outcome;
+      unfinished -= next.length;
       return true;
     } catch (error) {
-      if (!isOnlyTask && isRefusedConnection(error)) groups.unshift(share);
-      else errors.push(error);
+      if (isOnlyTask || !isRefusedConnection(error)) errors.push(error);
       return false;
     } finally {
+      if (share.length > 0) begun.push(share);
       if (unfinished === 0 || errors.length > 0) finished.abort(null); // the default reason costs a stack trace
     }
   }
 
   async function runTask({ isOnlyTask }: { isOnlyTask: boolean }): Promise<void> {
-    while (groups.length > 0 && errors.length === 0 && (await permits.take(finished.signal))) {
-      if (!(await permits.use(() => processShare(isOnlyTask)))) return;
+    while (begun.length + groups.length > 0 && errors.length === 0 && (await permits.take(finished.signal))) {
+      if (!(await permits.use(() => step(isOnlyTask)))) return;
     }
   }
 

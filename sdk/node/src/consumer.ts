@@ -93,7 +93,8 @@ export class Consumer {
   /**
    * Processes stored messages until `stop` is aborted, by default at SIGTERM or Ctrl-C. Running handlers then finish.
    * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put(). If one
-   * of its consumers has the option `concurrency`, workers and contexts instead take turns on all connections but one.
+   * of its consumers has the option `concurrency`, workers and contexts instead take turns on all connections but one,
+   * and the workers leave one turn to the contexts.
    * The call survives an outage, but rejects if it may not poll, if the inbox is not installed, or if another handler works under this name.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {

@@ -3,68 +3,76 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { Pool } from "pg";
-import { onAbort } from "./signals.js";
+import { Semaphore } from "./semaphore.js";
 
-/** A timer or a branch can inherit this context, and outlive the permit. */
-const current = new AsyncLocalStorage<{ isHeld: boolean }>();
+/** The permits of the handlers that have led to this call. A timer or a branch can inherit them, and outlive them. */
+const callers = new AsyncLocalStorage<{ semaphore: Semaphore; isHeld: boolean }[]>();
 
-/** Whether the caller runs within a permit. If it waited for another one, it could wait for itself. */
-export const holdsPermit = (): boolean => current.getStore()?.isHeld ?? false;
-
+/** The permits of one pool, as its tasks or its workers get them. */
 export class Permits {
-  static readonly unlimited = new Permits(Infinity);
-  static readonly #all = new WeakMap<Pool, Permits>();
-  readonly total: number;
-  readonly #waiting = new Set<() => void>();
-  #free: number;
+  static readonly unlimited = new Permits(new Semaphore(Infinity), Infinity);
+  static readonly #all = new WeakMap<Pool, { tasks: Permits; workers: Permits }>();
+  readonly #shared: Semaphore;
+  /** It is taken first, so that a worker that waits for it holds no task up. */
+  readonly #quota: Semaphore;
 
   /** Only a consumer with `concurrency` calls this, so that a program without that option keeps all its workers. */
   static limit(pool: Pool): void {
-    if (!this.#all.has(pool)) this.#all.set(pool, new Permits(Math.max((pool.options?.max ?? Infinity) - 1, 1)));
+    if (this.#all.has(pool)) return;
+    const shared = new Semaphore(Math.max((pool.options?.max ?? Infinity) - 1, 1));
+    // With the last permit too, workers with long jobs would stop the broker's loop.
+    this.#all.set(pool, { tasks: new Permits(shared, Infinity), workers: new Permits(shared, Math.max(shared.total - 1, 1)) });
   }
 
-  static of(pool: Pool): Permits {
-    return this.#all.get(pool) ?? this.unlimited;
+  static ofTasks(pool: Pool): Permits {
+    return this.#all.get(pool)?.tasks ?? this.unlimited;
   }
 
-  private constructor(total: number) {
-    this.total = this.#free = total;
+  static ofWorkers(pool: Pool): Permits {
+    return this.#all.get(pool)?.workers ?? this.unlimited;
+  }
+
+  private constructor(shared: Semaphore, quota: number) {
+    this.#shared = shared;
+    this.#quota = new Semaphore(quota);
+  }
+
+  get total(): number {
+    return this.#shared.total;
+  }
+
+  /** Whether the caller runs within a permit of this pool. If it waited for another one, it could wait for itself. */
+  get isHeld(): boolean {
+    return callers.getStore()?.some((it) => it.isHeld && it.semaphore === this.#shared) ?? false;
   }
 
   /** Waits for one permit. Returns false if `stop` is aborted during the wait. */
-  async take(stop?: AbortSignal): Promise<boolean> {
-    if (this.takeFree(1) === 1) return true;
-    return new Promise((resolve) => {
-      const end = (isGranted = true): void => {
-        this.#waiting.delete(end);
-        unlisten?.();
-        resolve(isGranted);
-      };
-      const unlisten = stop && onAbort(stop, () => end(false));
-      this.#waiting.add(end);
-    });
+  async take(stop: AbortSignal): Promise<boolean> {
+    if (!(await this.#quota.take(stop))) return false;
+    if (!stop.aborted && (await this.#shared.take(stop))) return true;
+    this.#quota.release(1);
+    return false;
   }
 
-  /** Returns how many it has taken. No permit is free while somebody waits, so this overtakes nobody. */
+  /** Returns how many it has taken. */
   takeFree(max: number): number {
-    const count = Math.min(max, this.#free);
-    this.#free -= count;
+    const allowed = this.#quota.takeFree(max);
+    const count = this.#shared.takeFree(allowed);
+    this.#quota.release(allowed - count);
     return count;
   }
 
   release(count: number): void {
-    this.#free += count;
-    for (const grant of this.#waiting) {
-      if (this.takeFree(1) === 0) return;
-      grant();
-    }
+    this.#shared.release(count);
+    this.#quota.release(count);
   }
 
   /** Runs the work within a permit that the caller has taken, and then releases that permit. */
   use<T>(work: () => Promise<T>): Promise<T> {
     if (this === Permits.unlimited) return work(); // before Node 24, an AsyncLocalStorage slows every promise down
-    const permit = { isHeld: true };
-    return current.run(permit, work).finally(() => {
+    const permit = { semaphore: this.#shared, isHeld: true };
+    const outer = callers.getStore()?.filter((it) => it.isHeld) ?? [];
+    return callers.run([...outer, permit], work).finally(() => {
       permit.isHeld = false;
       this.release(1);
     });

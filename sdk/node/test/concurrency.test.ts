@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 import pg from "pg";
 import { Consumer, type Delivery } from "sequential-inbox";
 import { billing, book, connectionString, INSERT, ledger, pool, until, workUntil } from "./support.js";
@@ -36,6 +37,12 @@ for (const [name, [deliveries, tasks]] of Object.entries(groupings)) {
   });
 }
 
+test("no task queues for a pool of 4", async (t) => {
+  const watched = watchedPool(t, 4);
+  await new Consumer(watched.pool, "billing", book, { concurrency: 16 }).processBatch(messages("a1 b1 c1 d1 e1 f1"));
+  assert.deepEqual([watched.peak, (await ledger()).length], [3, 6]);
+});
+
 test("a pool of one connection has one task", async (t) => {
   const watched = watchedPool(t, 1);
   await new Consumer(watched.pool, "billing", book, { concurrency: 16 }).processBatch(messages("a1 b1 c1"));
@@ -66,13 +73,57 @@ test("a call in a handler that holds the only permit does not wait for one", asy
   await workUntil(orders, 1, "count(*) = 4 FROM ledger");
 });
 
+test("a handler's call on another pool keeps its concurrency, and one back on its own pool waits for no permit", async (t) => {
+  const [small, other] = [watchedPool(t, 2), watchedPool(t, 10)];
+  const options = { concurrency: 3, timeoutMs: 60_000 };
+  const last = new Consumer(small.pool, "billing", book, options);
+  const middle = new Consumer(other.pool, "mail", (_, { id }) => last.processBatch([{ id }]), options);
+  const first = new Consumer(small.pool, "orders", () => middle.processBatch([{ id: 1 }, { id: 2 }, { id: 3 }]), options);
+  assert.deepEqual([await first.processBatch([{ id: 0 }]), other.peak, (await ledger()).length], [["processed"], 3, 3]);
+});
+
+test("in a small pool, another consumer's workers get their connections, and a handler gets a second one", async (t) => {
+  const [small, stop] = [watchedPool(t, 6).pool, new AbortController()];
+  const mail: Consumer = new Consumer(small, "mail", async (db, message) => {
+    if (message.id === "x") await mail.put({ id: "y" }); // this wakes the second worker, which queues for a permit
+    await small.query(INSERT, ["started"]);
+    await until("count(*) >= 2 FROM ledger");
+    await book(db, message);
+  });
+  // The tasks have all permits, and no context ends before the workers have. Those of a1, b1 and c1 go to x, a task and y.
+  const awaitedRows: Record<string, number> = { a1: 0, b1: 1, c1: 1 };
+  const reader = new Consumer(small, "billing", (_, { id }) => until(`count(*) >= ${awaitedRows[id!] ?? 4} FROM ledger`), { concurrency: 16 });
+  await mail.put({ id: "x" });
+  const outcomes = reader.processBatch(messages("a1 a2 b1 b2 c1 c2 d1 e1")).finally(() => stop.abort());
+  await mail.work(2, stop.signal);
+  assert.deepEqual(await outcomes, Array(8).fill("processed"));
+});
+
+test("the workers of all consumers together leave a turn to the loop", async (t) => {
+  const small = watchedPool(t, 5).pool;
+  const reader = new Consumer(small, "billing", book, { concurrency: 16 });
+  const consumers = ["mail", "orders"].map((name) => new Consumer(small, name, async (db, message) => {
+    await pool.query(INSERT, ["started"]);
+    await until("EXISTS (SELECT FROM ledger WHERE message_id = 'b1')");
+    await book(db, message);
+  }));
+  for (const consumer of consumers) for (const id of ["x", "y"]) await consumer.put({ id });
+  const working = Promise.all(consumers.map((it) => workUntil(it, 2, "count(*) = 10 FROM ledger")));
+  await until("count(*) >= 3 FROM ledger");
+  await Promise.all([reader.processBatch(messages("a1 b1")), working]);
+  assert.deepEqual((await ledger()).slice(0, 5), ["started", "started", "started", "a1", "b1"]);
+});
+
 test("a stop ends the workers' wait for a permit", async (t) => {
   const small = watchedPool(t, 2).pool;
   const holder = new Consumer(small, "billing", async () => {
-    const stop = new AbortController();
-    const working = new Consumer(small, "mail", book).work(1, stop.signal);
-    stop.abort();
-    await working;
+    for (const hasQueued of [false, true]) {
+      const stop = new AbortController();
+      const working = ["mail", "orders"].map((name) => new Consumer(small, name, book).work(1, stop.signal));
+      if (hasQueued) await nextTurn();
+      stop.abort();
+      await Promise.all(working);
+    }
   }, { concurrency: 2, timeoutMs: 60_000 });
   assert.deepEqual(await holder.processBatch(messages("a1")), ["processed"]);
 });
