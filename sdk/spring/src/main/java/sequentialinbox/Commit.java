@@ -29,12 +29,14 @@ final class Commit implements TransactionSynchronization {
             if (!TransactionSynchronizationManager.isSynchronizationActive()) return;
             for (var callback : TransactionSynchronizationManager.getSynchronizations()) {
                 if (callback instanceof Commit commit && commit.transaction == committing) commit.afterAllCallbacks();
+                if (callback instanceof Session session) session.checkCanCommit();
             }
         }
     };
 
     private final AbstractPlatformTransactionManager manager;
     private final TransactionStatus transaction;
+    private final Session session;
     private final Runnable beforeFlush;
     private final Runnable done;
     private final long callbacksBefore = countCallbacks();
@@ -44,17 +46,20 @@ final class Commit implements TransactionSynchronization {
     private boolean isCommitted;
 
     private Commit(
-            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable beforeFlush, Runnable done) {
+            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session,
+            Runnable beforeFlush, Runnable done) {
         this.manager = manager;
         this.transaction = transaction;
+        this.session = session;
         this.beforeFlush = beforeFlush;
         this.done = done;
     }
 
     /** Call it before the handler runs. */
     static Commit register(
-            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Runnable beforeFlush, Runnable done) {
-        var commit = new Commit(manager, transaction, beforeFlush, done);
+            AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session,
+            Runnable beforeFlush, Runnable done) {
+        var commit = new Commit(manager, transaction, session, beforeFlush, done);
         TransactionSynchronizationManager.registerSynchronization(commit);
         if (HAS_HIBERNATE) commit.hibernate = HibernateCommit.register(manager, commit::finish, commit::committed);
         return commit;
@@ -76,9 +81,13 @@ final class Commit implements TransactionSynchronization {
         if (hibernate != null) hibernate.clearEntities();
     }
 
-    /** The application can add listeners at any time. The list is replaced, because other threads iterate over it. */
     @Override
     public void beforeCompletion() {
+        listenLast(manager);
+    }
+
+    /** The application can add listeners at any time. The list is replaced, because other threads iterate over it. */
+    static void listenLast(AbstractPlatformTransactionManager manager) {
         TransactionExecutionListener last = null;
         for (var listener : manager.getTransactionExecutionListeners()) last = listener;
         if (last == LAST_LISTENER) return;
@@ -122,7 +131,7 @@ final class Commit implements TransactionSynchronization {
     }
 
     private void committed() {
-        isCommitted = true;
+        isCommitted = session.hasCommitted();
     }
 
     @Override

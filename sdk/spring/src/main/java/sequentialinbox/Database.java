@@ -44,6 +44,7 @@ final class Database {
     /** For work that ends with {@link Session#expectCommit}. It does not begin while that would throw. */
     <T> T replicatedTransaction(Function<Session, T> work) {
         commits.awaitNoTrial();
+        Commit.listenLast(transactions.manager());
         return transaction(work);
     }
 

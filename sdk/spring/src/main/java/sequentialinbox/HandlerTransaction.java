@@ -165,7 +165,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             var level = calls.options().isolation();
             // For a transaction manager that validates the methods that join.
             if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
-            commit = Commit.register(transactions.manager(), transaction, this::limitLastFlush, this::done);
+            commit = Commit.register(transactions.manager(), transaction, session, this::limitLastFlush, this::done);
             TransactionSynchronizationManager.registerSynchronization(this);
             for (int i = 0; i < deliveries.size(); i++) {
                 culprit = i;

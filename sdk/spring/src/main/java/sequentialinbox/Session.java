@@ -9,6 +9,7 @@ import java.time.Duration;
 import javax.sql.DataSource;
 import org.postgresql.core.BaseConnection;
 import org.postgresql.core.TransactionState;
+import org.springframework.dao.DataAccessResourceFailureException;
 import org.springframework.jdbc.CannotGetJdbcConnectionException;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -35,6 +36,8 @@ final class Session implements TransactionSynchronization {
     private Patience.Wait wait;
     private long timesOutAt;
     private SQLException lostCommit;
+    /** Null until a commit has returned. */
+    private Boolean hasCommitted;
     // This object guards these fields, because abort() must hit neither the connection's next user nor a COMMIT.
     private boolean isOurs;
     private boolean isCommitting;
@@ -56,6 +59,8 @@ final class Session implements TransactionSynchronization {
         isOurs = true;
         TransactionSynchronizationManager.registerSynchronization(this);
         limit(DEADLINE);
+        // An open transaction becomes ours, because a DataSource may begin each one, say to set a tenant.
+        if (!isInTransaction() && !hasEnded()) throw discard("the pool has handed out a connection in a failed transaction");
     }
 
     /** Sets the deadline of each following statement. With null, only the application's own timeout applies. */
@@ -101,6 +106,32 @@ final class Session implements TransactionSynchronization {
     /** After an SQL error, it has not ended yet, and a savepoint can still save it. */
     boolean hasEnded() {
         return driver.getTransactionState() == TransactionState.IDLE;
+    }
+
+    /** After our last statement, a listener may have swallowed an SQL error. COMMIT would roll back, and report success. */
+    synchronized void checkCanCommit() {
+        if (isCommitting && !isInTransaction()) throw discard("the transaction has failed or ended before its COMMIT");
+    }
+
+    /**
+     * Whether the commit that has just returned has ended the transaction. A wrapper of the connection can ignore it, or
+     * only release a savepoint. The first answer stays, because a callback's query can begin another transaction.
+     */
+    boolean hasCommitted() {
+        try {
+            // If JPA has released the connection, the driver's state is that of its next user.
+            if (hasCommitted == null) hasCommitted = hasEnded() || connection.isClosed();
+        } catch (SQLException error) {
+            hasCommitted = false;
+        }
+        return hasCommitted;
+    }
+
+    /** Returns the error of a lost connection, so that the caller goes on with another one. */
+    private RuntimeException discard(String reason) {
+        close();
+        Pools.replace(dataSource, connection);
+        return new DataAccessResourceFailureException(reason, new SQLException(reason, "08003"));
     }
 
     /** Costs a round trip. */
@@ -158,6 +189,7 @@ final class Session implements TransactionSynchronization {
 
     @Override
     public void afterCommit() {
+        if (!hasCommitted()) throw discard("COMMIT has not committed: the DataSource must not wrap it in a transaction");
         if (isReplicated) commits.onSuccess();
         commits.release(this); // the application's callbacks may call the inbox
         afterCompletion(STATUS_COMMITTED);
