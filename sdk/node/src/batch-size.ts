@@ -13,7 +13,7 @@ export class BatchSize {
   #size = 1;
   /** How often the size has fallen below MIN_BATCH since a batch has succeeded. */
   #falls = 0;
-  #epoch = 0;
+  #generation = 0;
 
   constructor(start: number, max: number) {
     this.#max = max;
@@ -25,24 +25,24 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
-  /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch only raise it. */
-  get epoch(): number {
-    return this.#epoch;
+  /** How often the size was lowered. One stall hits all running batches, so those of an earlier generation only raise it. */
+  get generation(): number {
+    return this.#generation;
   }
 
   get keepsFailing(): boolean {
     return this.#falls >= 3;
   }
 
-  afterBatch(epoch: number, ms: number, count: number): void {
+  afterBatch(generation: number, ms: number, count: number): void {
     this.#falls = 0;
-    if (ms > SLOW_MS && epoch === this.#epoch) this.#set(this.#fitting(ms, count));
+    if (ms > SLOW_MS && generation === this.#generation) this.#set(this.#fitting(ms, count));
     else if (ms <= FAST_BATCH_MS && count >= this.current) this.#set(this.#size + 1);
   }
 
   /** `count` is the number of messages that the batch has reached. */
-  afterFailedBatch(epoch: number, ms: number, count: number): void {
-    if (epoch === this.#epoch) this.#set(this.#fitting(ms, count) * 0.7);
+  afterFailedBatch(generation: number, ms: number, count: number): void {
+    if (generation === this.#generation) this.#set(this.#fitting(ms, count) * 0.7);
   }
 
   afterSingle(ms: number): void {
@@ -58,7 +58,7 @@ export class BatchSize {
   #set(size: number): void {
     const next = Math.min(Math.max(Math.round(size * 1e6) / 1e6, 1), this.#max);
     if (next < MIN_BATCH && this.#size >= MIN_BATCH) this.#falls++;
-    if (next < this.#size) this.#epoch++;
+    if (next < this.#size) this.#generation++;
     this.#size = next;
   }
 }

@@ -142,7 +142,7 @@ export class Processor {
   /** Never records a failure, because a neighbour or the batch's short lock timeout may have caused it (W35). */
   async #processBatch(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const start = now();
-    const { epoch } = this.#size;
+    const { generation } = this.#size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
@@ -160,7 +160,7 @@ export class Processor {
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
-      this.#size.afterBatch(epoch, now() - start, jobs.length);
+      this.#size.afterBatch(generation, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (spans.get(job) ?? this.#newSpan(job)).end(outcome);
@@ -169,7 +169,7 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.#size.afterFailedBatch(epoch, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      this.#size.afterFailedBatch(generation, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.#size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";

@@ -13,7 +13,7 @@ final class BatchSize {
     private double size;
     /** How often the size has fallen below the smallest since a batch has succeeded. */
     private int falls;
-    private long epoch;
+    private long generation;
 
     private BatchSize(double start, Options options) {
         most = options.batchSize();
@@ -34,9 +34,9 @@ final class BatchSize {
         return size < SMALLEST ? 1 : (int) size;
     }
 
-    /** How often the size was lowered. One stall hits all running batches, so those of an earlier epoch only raise it. */
-    synchronized long epoch() {
-        return epoch;
+    /** How often the size was lowered. One stall hits all running batches, so those of an earlier generation only raise it. */
+    synchronized long generation() {
+        return generation;
     }
 
     synchronized boolean keepsFalling() {
@@ -46,11 +46,11 @@ final class BatchSize {
     synchronized void afterBatch(long beganIn, int count, long millis) {
         falls = 0;
         if (millis <= FAST_BATCH_MILLIS && count >= (int) size) set(size + 1);
-        else if (beganIn == epoch) set(fitting(count, millis));
+        else if (beganIn == generation) set(fitting(count, millis));
     }
 
     synchronized void afterFailure(long beganIn, int count, long millis) {
-        if (beganIn == epoch) set(0.7 * fitting(count, millis));
+        if (beganIn == generation) set(0.7 * fitting(count, millis));
     }
 
     synchronized void afterSingle(long millis) {
@@ -65,7 +65,7 @@ final class BatchSize {
     /** Without the rounding, ten steps from 3.9 would end just below 4. */
     private void set(double wanted) {
         if (size >= SMALLEST && wanted < SMALLEST) falls++;
-        if (wanted < size) epoch++;
+        if (wanted < size) generation++;
         size = Math.max(1, Math.min(Math.round(wanted * 1e6) / 1e6, most));
     }
 }

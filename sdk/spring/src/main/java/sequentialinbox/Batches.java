@@ -32,17 +32,17 @@ final class Batches {
 
     /** Runs one transaction for the first deliveries. A failed batch returns no outcome, and the next calls split it. */
     List<Outcome> processNext(List<Delivery> rest) {
-        var epoch = size.epoch();
+        var generation = size.generation();
         var batch = firstBatch(rest);
         if (batch.size() < BatchSize.SMALLEST) return List.of(processAlone(rest.get(0)));
         var startedAt = Time.now();
         var result = processor.transactBatch(batch, owner);
         if (!result.hasFailed()) {
-            size.afterBatch(epoch, batch.size(), Time.since(startedAt));
+            size.afterBatch(generation, batch.size(), Time.since(startedAt));
             return result.taken().stream().map(it -> it ? Outcome.PROCESSED : Outcome.NOT_TAKEN).toList();
         }
         var isUnknown = result.culprit() == HandlerTransaction.NOBODY;
-        size.afterFailure(epoch, isUnknown ? batch.size() : result.culprit() + 1, Time.since(startedAt));
+        size.afterFailure(generation, isUnknown ? batch.size() : result.culprit() + 1, Time.since(startedAt));
         if (size.keepsFalling()) processor.warnOfFailingBatches(result.error());
         failed.addAll(isUnknown ? batch : List.of(batch.get(result.culprit())));
         return List.of();

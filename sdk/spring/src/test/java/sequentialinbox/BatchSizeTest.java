@@ -12,21 +12,21 @@ class BatchSizeTest {
 
     @Test
     void aFullBatchOfAtMost150MillisecondsAddsOne() {
-        size.afterBatch(size.epoch(), 4, 151);
+        size.afterBatch(size.generation(), 4, 151);
         assertEquals(4, size.get());
-        size.afterBatch(size.epoch(), 4, 150);
+        size.afterBatch(size.generation(), 4, 150);
         assertEquals(5, size.get());
     }
 
     @Test
     void oneStallShrinksTheSizeOnce() {
-        while (size.get() < 20) size.afterBatch(size.epoch(), size.get(), 0);
-        var beforeStall = size.epoch();
+        while (size.get() < 20) size.afterBatch(size.generation(), size.get(), 0);
+        var beforeStall = size.generation();
         size.afterFailure(beforeStall, 20, 30);
         size.afterFailure(beforeStall, 20, 30);
         size.afterBatch(beforeStall, 20, 1000);
         assertEquals(14, size.get());
-        size.afterFailure(size.epoch(), 14, 30);
+        size.afterFailure(size.generation(), 14, 30);
         assertEquals(9, size.get());
         size.afterBatch(beforeStall, 20, 0);
         assertEquals(10, size.get());
