@@ -1,54 +1,11 @@
-// What a handler can throw, and how it is read. JavaScript can throw any value.
+// Reads what a handler or the driver has thrown. JavaScript can throw any value.
 
 import { inspect, types } from "node:util";
-import type { Message } from "./message.js";
-
-interface Hint {
-  /** In a bulk handler, the message that is meant. It then runs by itself, which spares the search for it. */
-  about?: Message | undefined;
-}
-
-/** As a property of the error, the payload would reach every log that prints it. */
-const hints = new WeakMap<Error, Message>();
-
-/** Throw it in a handler to dead-letter the message at once. */
-export class Permanent extends Error {
-  override name = "Permanent";
-
-  constructor(message?: string, options?: Hint & { cause?: unknown }) {
-    super(message, options);
-    if (options?.about) hints.set(this, options.about);
-  }
-}
-
-/** Throw it in a handler to get the message again after the delay, at least 100 ms. That uses no attempt. */
-export class Postpone extends Error {
-  override name = "Postpone";
-  readonly delayMs: number;
-
-  constructor(delayMs: number, options?: Hint) {
-    if (typeof delayMs !== "number" || Number.isNaN(delayMs)) throw wrongType("the delay", "milliseconds", delayMs);
-    super(`postponed for ${delayMs} ms`);
-    this.delayMs = delayMs;
-    if (options?.about) hints.set(this, options.about);
-  }
-}
 
 /** Names only the type of the value, which could be a payload. */
 export function wrongType(name: string, expected: string, value: unknown): TypeError {
   const found = typeof value === "number" ? value : Object.prototype.toString.call(value).slice(8, -1);
   return new TypeError(`${name} must be ${expected}, not ${found}`);
-}
-
-/** Returns the outermost Permanent or Postpone. ORMs wrap them. */
-export function decisionOf(error: unknown): Permanent | Postpone | undefined {
-  return chainOf(error).find((it) => it instanceof Permanent || it instanceof Postpone);
-}
-
-/** Returns the message that the outermost Permanent or Postpone names. */
-export function hintOf(error: unknown): Message | undefined {
-  const decision = decisionOf(error);
-  return decision && hints.get(decision);
 }
 
 /** Returns the outermost SQLSTATE, but 25P02 only if the error that aborted the transaction is missing. */

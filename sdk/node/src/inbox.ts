@@ -2,7 +2,8 @@
 
 import { escapeIdentifier, escapeLiteral } from "pg";
 import { DEADLINE_MS, Patience } from "./deadlines.js";
-import { decisionOf, describe, Permanent, sqlstateOf } from "./errors.js";
+import { decisionOf, Permanent } from "./decisions.js";
+import { describe, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";

@@ -3,7 +3,7 @@
 
 export { bulk } from "./bulk.js";
 export { Consumer } from "./consumer.js";
-export { Permanent, Postpone } from "./errors.js";
+export { Permanent, Postpone } from "./decisions.js";
 export type { Handler } from "./handler.js";
 export { install } from "./install.js";
 export type { Delivery, Message } from "./message.js";

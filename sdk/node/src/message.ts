@@ -2,7 +2,6 @@
 
 import { types } from "node:util";
 import { wrongType } from "./errors.js";
-import type { Search } from "./search.js";
 import { traceHeaders } from "./telemetry.js";
 import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
 
@@ -65,6 +64,14 @@ export interface Job {
   search?: Search;
   /** An outage has failed a list with this job. */
   hasMetOutage?: boolean;
+}
+
+/** What the jobs of one failed list share. */
+interface Search {
+  /** The SQLSTATE or the error's name. */
+  readonly reason: string;
+  /** How many of its jobs have not succeeded yet. */
+  left: number;
 }
 
 export function jobOf(delivery: Delivery, isPolled: boolean): Job {

@@ -3,7 +3,8 @@
 import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
 import { nextList } from "./bulk.js";
-import { decisionOf, isInterruption, kindOf, mayBeInvalid, Postpone } from "./errors.js";
+import { decisionOf, Postpone } from "./decisions.js";
+import { isInterruption, kindOf, mayBeInvalid } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";

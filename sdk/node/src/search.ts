@@ -1,19 +1,12 @@
 // Splits a failed list into parts, until its bad message runs by itself (W43).
 
-import { hintOf, kindOf } from "./errors.js";
+import { hintOf } from "./decisions.js";
+import { kindOf } from "./errors.js";
 import type { Job } from "./message.js";
 
 const PARTS = 8;
 /** If every message fails, each hint splits off only one, and the rest of the list would be taken again each time. */
 const MAX_HINTS = 2;
-
-/** What the jobs of one failed list share. */
-export interface Search {
-  /** The SQLSTATE or the error's name. */
-  readonly reason: string;
-  /** How many of its jobs have not succeeded yet. */
-  left: number;
-}
 
 /** A message that the error names gets a part of its own. That is only a hint, so a wrong one costs nothing but time. */
 export function splitAfterFailure(list: Job[], error: unknown): void {
