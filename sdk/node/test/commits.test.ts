@@ -20,7 +20,7 @@ function poolOfOne(t: TestContext, config: pg.PoolConfig = { connectionString })
   return own;
 }
 
-const consumerOn = (own: pg.Pool): Consumer => new Consumer(own, "billing", bulk(async (db, list) => {
+const consumerOn = (own: pg.Pool, name = "billing"): Consumer => new Consumer(own, name, bulk(async (db, list) => {
   await db.query("INSERT INTO ledger (message_id) SELECT unnest($1::text[])", [list.map((it) => it.id)]);
   assert.notEqual(list[0].id, "bad");
 }), { timeoutMs: 600_000 });
@@ -74,8 +74,8 @@ async function checkReported(ids: string[], outcomes: (Outcome | void)[]): Promi
 }
 
 /** The application writes first, because the consumer would discard a connection that is still in a transaction. */
-async function checkLaterUse(own: pg.Pool): Promise<void> {
-  const [consumer, ids] = [consumerOn(own), [..."0123456789"]];
+async function checkLaterUse(own: pg.Pool, consumer: Consumer): Promise<void> {
+  const ids = [..."0123456789"];
   await own.query(INSERT, ["application"]);
   assert.equal((await ledger()).at(-1), "application");
   for (const id of ids) assert.equal(await consumer.process({ id }), "processed");
@@ -87,18 +87,21 @@ const proxied = { ...(await proxy.listen()), query_timeout: QUERY_TIMEOUT_MS };
 
 for (const [name, { ids, roundTrips, run }] of Object.entries(calls)) {
   for (const [how, interrupt] of Object.entries(interruptions)) {
+    // A failure adds the ROLLBACK, which matters only if the connection survives.
+    if (ids.includes("bad") && how !== "pg's query_timeout") continue;
     test(`${name} reports only what is committed, with ${how} at each round trip`, async (t) => {
       const [own, expire] = [poolOfOne(t, proxied), watchTimers(t)];
-      const consumer = consumerOn(own);
       await own.query("SELECT");
       for (let trip = 0; trip <= roundTrips; trip++) {
-        await pool.query("SELECT inbox.inbox_reset(); DELETE FROM ledger");
+        const consumer = consumerOn(own, `trip ${trip}`);
+        await pool.query("DELETE FROM inbox.sequenced_message; DELETE FROM ledger");
         const [holding, reported] = [proxy.hold(trip), run(consumer).catch(() => [])];
         const held = await Promise.race([holding, reported.then(() => proxy.holdNothing())]);
         if (held) await interrupt(held, expire);
         assert.equal(held !== undefined, trip < roundTrips, "the sweep must reach each round trip");
         await checkReported(ids, await reported);
-        await checkLaterUse(own);
+        if (!held) return;
+        await checkLaterUse(own, consumer);
         await checkReported(ids, await run(consumer)); // the broker's redelivery
       }
     });

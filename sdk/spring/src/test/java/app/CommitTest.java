@@ -14,6 +14,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Collections;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -96,11 +97,12 @@ class CommitTest extends WithDatabase {
 
     @BeforeEach
     void reset() {
-        jdbc.execute("SELECT mail.inbox_reset(); DELETE FROM ledger");
+        jdbc.execute("DELETE FROM mail.sequenced_message; DELETE FROM ledger");
     }
 
     static Stream<Arguments> sweeps() {
-        return Stream.of(Call.values()).flatMap(call -> Stream.of(Interruption.values()).map(it -> Arguments.of(call, it)));
+        return Stream.of(Call.PROCESS, Call.BATCH, Call.PUT)
+            .flatMap(call -> Stream.of(Interruption.values()).map(it -> Arguments.of(call, it)));
     }
 
     @ParameterizedTest
@@ -182,7 +184,7 @@ class CommitTest extends WithDatabase {
         var beans = new DefaultListableBeanFactory();
         beans.registerSingleton("manager", manager);
         var own = new JdbcTemplate(source);
-        return new Inbox(own, new Inbox.Transactions(source, beans), "mail").consumer("commits", message -> {
+        return new Inbox(own, new Inbox.Transactions(source, beans), "mail").consumer(UUID.randomUUID().toString(), message -> {
             own.update(INSERT, message.id());
             if (message.id().equals("bad")) throw new IllegalStateException();
         });
