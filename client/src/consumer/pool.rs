@@ -109,8 +109,8 @@ mod for_sqlx {
             Box::pin(probe(self))
         }
 
-        /// Like the pool's own ping, this keeps the connection's slot while its last statement runs. If it were closed at
-        /// once, cancelled calls could fill the server with waiting sessions.
+        /// Like the pool's own ping, this keeps the connection's slot while its last statement runs. If it were
+        /// closed at once, cancelled calls could fill the server with waiting sessions.
         fn release_after_probe(mut self: Box<Self>) {
             if let Ok(runtime) = tokio::runtime::Handle::try_current() {
                 runtime.spawn(async move {

@@ -75,7 +75,8 @@ BEGIN
     CASE planned
         WHEN 'sql_error' THEN RAISE check_violation;
         WHEN 'sql_error_with_payload' THEN RAISE check_violation USING MESSAGE = encode($4, 'escape');
-        WHEN 'only_in_a_list' THEN PERFORM (SELECT 1 FROM effect e WHERE e.transaction = pg_current_xact_id());   -- 21000
+        -- After another effect of its transaction, this raises 21000.
+        WHEN 'only_in_a_list' THEN PERFORM (SELECT 1 FROM effect e WHERE e.transaction = pg_current_xact_id());
         WHEN 'first_attempt' THEN ASSERT coalesce($9, 0) > 0;
         WHEN 'serialization' THEN RAISE serialization_failure;
         WHEN 'disk_full' THEN RAISE disk_full;
