@@ -24,22 +24,27 @@ parse_headers = Client._parse_header_lines  # private: a version without it fail
 
 
 class LosslessClient(Client):
-    """nats-py replaces a header's bytes that are not UTF-8, so different ids would pass for duplicates."""
+    """Hides the producer's headers from nats-py, and to_message() restores them.
+
+    nats-py replaces bytes that are not UTF-8, so different ids would pass for duplicates. It also takes a message
+    with a header such as Status for a reply of the server, which blocks the stream. Each name thus gets a space.
+    """
 
     @staticmethod
     def _parse_header_lines(raw: bytes) -> dict[str, str]:
         headers = parse_headers(raw.decode("latin-1").encode())  # one character for each byte
-        return {name: it.encode("latin-1").decode(errors="surrogateescape") for name, it in headers.items()}
+        return {f" {name}": it.encode("latin-1").decode(errors="surrogateescape") for name, it in headers.items()}
 
 
 def to_message(delivery: Msg) -> Message:
     """Never raises: the inbox keeps a message without a usable id or position as a dead letter."""
-    headers = {name: it.encode(errors="surrogateescape") for name, it in (delivery.headers or {}).items()}
+    headers = {name.strip(): it.encode(errors="surrogateescape") for name, it in (delivery.headers or {}).items()}
+    headers["nats_subject"] = delivery.subject.encode()  # messages without an id may differ in nothing else
     header = headers.get
     digits = header("Event-Position", b"")
     position = int(digits) if re.fullmatch(b"[0-9]{1,18}", digits) else None
-    key, kind = header("Event-Key"), header("Event-Type")
-    return Message(header("Event-Id"), key, delivery.data, type=kind, position=position, headers=headers or None)
+    key, kind = header("Event-Key") or None, header("Event-Type")
+    return Message(header("Event-Id"), key, delivery.data, type=kind, position=position, headers=headers)
 
 
 async def deliver(delivery: Msg, consumer: Consumer, stop: Event) -> None:

@@ -26,18 +26,20 @@ MAX_BODY = 1 << 20
 def to_message(body: bytes) -> Message:
     """The inbox keeps a body without a usable id or position as a dead letter."""
     try:
-        # JSON allows lone surrogates, which encode() and PostgreSQL reject.
-        event = {name: str(it).encode().decode() for name, it in json.loads(body).items() if isinstance(it, str | int)}
+        event = {name: str(it) for name, it in json.loads(body).items() if isinstance(it, str | int)}
     except (ValueError, AttributeError):
         event = {}
     digits = event.get("position", "")
     position = int(digits) if re.fullmatch("[0-9]{1,18}", digits) else None
-    return Message(event.get("id"), event.get("key"), body, type=event.get("type"), position=position)
+    return Message(event.get("id"), event.get("key") or None, body, type=event.get("type"), position=position)
 
 
 def endpoint(consumer: Consumer, secret: bytes, request: WSGIEnvironment, respond: StartResponse) -> list[bytes]:
     """An exception becomes status 500, and the sender redelivers."""
-    size = int(request.get("CONTENT_LENGTH") or 0)
+    if not request.get("CONTENT_LENGTH"):  # not every WSGI server can read a chunked body
+        respond("411 Length Required", [])
+        return []
+    size = int(request["CONTENT_LENGTH"])
     if not 0 <= size <= MAX_BODY:
         respond("413 Content Too Large", [])
         return []

@@ -12,6 +12,7 @@
 //! # Ok::<(), std::io::Error>(())
 //! ```
 
+pub mod awkward;
 pub mod kafka;
 
 use std::{

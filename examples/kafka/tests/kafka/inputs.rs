@@ -4,6 +4,7 @@
 use std::sync::LazyLock;
 
 use serde_json::json;
+use throwaway_broker::awkward::{self, Value};
 use throwaway_cluster::Cluster;
 
 use crate::{CLUSTER, ITEM, instance::Example, share_servers, topic::End, world::World};
@@ -82,8 +83,7 @@ fn read_backlog(example: Example) {
         stop_until_the_offset_expires(world),
         transactions(world),
         long_keys(world),
-        binary_ids(world),
-        copied_headers(world),
+        awkward_inputs(world),
     ]
     .concat();
     expected.sort();
@@ -96,6 +96,8 @@ fn read_backlog(example: Example) {
         r#"SELECT ARRAY(SELECT concat(message_id, ': ', order_id) COLLATE "C" FROM reservation ORDER BY 1)"#,
     );
     assert_eq!(effects, expected);
+    let dead: i64 = world.value("SELECT count(*) FROM inbox.inbox_dead_letters");
+    assert_eq!(dead, awkward::dead_letters(&awkward::inputs()) + 1); // one is from `long_keys`
 }
 
 // Each of these functions sends records, and returns the id and context of those that must take effect.
@@ -136,31 +138,18 @@ fn long_keys(world: &mut World) -> Vec<String> {
     (129..256).map(|key| send(key, ITEM)).collect()
 }
 
-fn binary_ids(world: &mut World) -> Vec<String> {
-    let ids: [(&[u8], &str); 4] = [
-        (b"a\xfe", r"\x61fe"),
-        (b"a\xff", r"\x61ff"),
-        (b"a\0b", r"\x610062"),
-        ("größe".as_bytes(), "größe"),
-    ];
-    for (id, _) in ids.repeat(2) {
-        let headers = [("id", Some(id))];
-        world.topic.send_with(Some(b"eve"), &headers, ITEM);
+fn awkward_inputs(world: &mut World) -> Vec<String> {
+    let inputs = awkward::inputs();
+    for input in &inputs {
+        let ids = input.ids.iter().map(|&id| ("id", Some(id.into())));
+        let others = input.headers.iter().map(|&(name, it)| (name, it.bytes()));
+        let all: Vec<_> = ids.chain(others).collect();
+        let headers: Vec<_> = all
+            .iter()
+            .map(|(name, it)| (*name, it.as_deref()))
+            .collect();
+        let key = input.key.and_then(Value::bytes);
+        world.topic.send_with(key.as_deref(), &headers, ITEM);
     }
-    ids.map(|(_, text)| format!("{text}: eve")).into()
-}
-
-/// A producer copies the headers of the record that caused its events, and appends each event's own id.
-fn copied_headers(world: &mut World) -> Vec<String> {
-    let ids = ["effect 1", "effect 2"];
-    for id in ids {
-        let headers = [
-            ("id", Some(b"cause".as_slice())),
-            ("null", None),
-            ("binary", Some(b"\0\xff")),
-            ("id", Some(id.as_bytes())),
-        ];
-        world.topic.send_with(Some(b"joe"), &headers, ITEM);
-    }
-    ids.map(|id| format!("{id}: joe")).into()
+    awkward::effects(&inputs)
 }

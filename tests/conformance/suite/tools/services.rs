@@ -13,6 +13,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use inbox_test_support::{Database, wait_for};
 use sha2::Sha256;
 use tempfile::TempDir;
+use throwaway_broker::awkward::{self, CUT_EMOJI, Input, Value};
 
 use crate::{
     driver::{built, python, service},
@@ -37,6 +38,23 @@ fn expect_ledger(database: &Database, ids: &[&str]) {
     );
     let ledger = "SELECT array_agg(message_id ORDER BY entry) FROM ledger";
     assert_eq!(database.value::<Vec<String>>(ledger), ids);
+}
+
+/// Waits for the message `last`, which was sent after the inputs, and checks what has become of them.
+fn expect_outcomes(database: &Database, sent: &[Input]) {
+    wait_until(
+        database,
+        "EXISTS (SELECT FROM ledger WHERE message_id = 'last')
+         AND NOT EXISTS (SELECT FROM inbox.inbox_messages WHERE status <> 'dead')",
+    );
+    let effects = r#"SELECT ARRAY(SELECT concat(message_id, ': ', context) COLLATE "C"
+                     FROM ledger WHERE message_id <> 'last' ORDER BY 1)"#;
+    assert_eq!(
+        database.value::<Vec<String>>(effects),
+        awkward::effects(sent)
+    );
+    let dead = "SELECT count(*) FROM inbox.inbox_dead_letters";
+    assert_eq!(database.value::<i64>(dead), awkward::dead_letters(sent));
 }
 
 /// Makes the inbox unusable until the service's call of this function has failed. A revoked privilege would not do,
@@ -93,24 +111,59 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
 }
 
 #[test]
-fn the_jetstream_service_keeps_different_ids_apart() {
+fn the_jetstream_service_reads_awkward_inputs() {
     let (database, nats) = (EDITIONS[0].database(), Nats::start());
     let _service = Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
     wait_for("the stream", || nats.has_stream("events").then_some(()));
-    let headers: [&[u8]; 5] = [
-        b"Event-Id: a\xfe\r\n",
-        b"Event-Id: a\xff\r\n",
-        b"Event-Id: binary key\r\nEvent-Key: \xff\r\n",
-        b"Event-Id: cause\r\nEvent-Id: first\r\n",
-        b"Event-Id: cause\r\nEvent-Id: second\r\n",
-    ];
-    for it in headers {
-        nats.publish_bytes("events.billing", it, b"{}");
+    let inputs = awkward::inputs();
+    for input in &inputs {
+        let lines = fields(input, "Event-Id", "Event-Key").flat_map(|(name, value)| {
+            let value = value.bytes().unwrap_or_default();
+            [name.as_bytes(), b": ", &value, b"\r\n"].concat()
+        });
+        nats.publish_bytes("events.billing", &lines.collect::<Vec<_>>(), b"{}");
     }
-    let ids = [r"\x61fe", r"\x61ff", "binary key", "first", "second"];
-    expect_ledger(&database, &ids);
-    let context = "SELECT context FROM ledger WHERE message_id = 'binary key'";
-    assert_eq!(database.value::<String>(context), r"\xff");
+    nats.publish_bytes("events.billing", b"Event-Id: last\r\n", b"{}");
+    expect_outcomes(&database, &inputs);
+
+    // These have no id, and differ only in their subject.
+    for subject in ["events.a", "events.b"] {
+        nats.publish_bytes(subject, b"Status: twin\r\n", b"{}");
+    }
+    wait_until(
+        &database,
+        "(SELECT count(*) FROM inbox.sequenced_message WHERE headers ->> 'Status' = 'twin') = 2",
+    );
+}
+
+/// Returns the input's ids and key under these names, and its headers.
+fn fields(
+    input: &Input,
+    id: &'static str,
+    key: &'static str,
+) -> impl Iterator<Item = (&'static str, Value)> {
+    let ids = input.ids.iter().map(move |it| (id, Value::Bytes(it)));
+    ids.chain(input.key.map(|it| (key, it)))
+        .chain(input.headers.clone())
+}
+
+/// Returns `None` for binary data, which JSON cannot carry.
+fn json(value: Value) -> Option<String> {
+    Some(match value {
+        Value::Null => "null".into(),
+        Value::Number(number) => number.to_string(),
+        Value::Bytes(CUT_EMOJI) => r#""\ud83d""#.into(),
+        Value::Bytes(bytes) => {
+            let units = str::from_utf8(bytes).ok()?.encode_utf16();
+            let escaped: String = units.map(|it| format!(r"\u{it:04x}")).collect();
+            format!(r#""{escaped}""#)
+        }
+    })
+}
+
+fn signature(secret: &str, body: &[u8]) -> String {
+    let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
+    hex(&mac.chain_update(body).finalize().into_bytes())
 }
 
 struct Webhook {
@@ -142,8 +195,7 @@ impl Webhook {
     }
 
     fn post(&self, secret: &str, body: &[u8]) -> u16 {
-        let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap();
-        let signature = hex(&mac.chain_update(body).finalize().into_bytes());
+        let signature = signature(secret, body);
         self.request(
             &format!("Content-Length: {}\r\nSignature: {signature}", body.len()),
             body,
@@ -187,6 +239,11 @@ fn the_webhook_accepts_exactly_what_it_has_stored() {
             403
         );
         assert_eq!(webhook.request("Content-Length: 2000000", b""), 413);
+        let chunked = format!(
+            "Transfer-Encoding: chunked\r\nSignature: {}",
+            signature(SECRET, b"{}")
+        );
+        assert_eq!(webhook.request(&chunked, b"2\r\n{}\r\n0\r\n\r\n"), 411);
         outage(&database, "inbox_put", || {
             assert_eq!(webhook.send("refused"), 500)
         });
@@ -195,7 +252,7 @@ fn the_webhook_accepts_exactly_what_it_has_stored() {
             b"\xff\0",
             b"[]",
             br#"{"id": null}"#,
-            br#"{"id": "\ud800"}"#,
+            br#"{"id": ["a"]}"#,
         ];
         assert_eq!(invalid.map(|body| webhook.post(SECRET, body)), [202; 5]);
         assert_eq!(webhook.send("1"), 202);
@@ -204,6 +261,25 @@ fn the_webhook_accepts_exactly_what_it_has_stored() {
                     FROM inbox.inbox_dead_letters JOIN inbox.sequenced_message m USING (id)";
         assert_eq!(database.value::<Vec<Vec<u8>>>(kept), invalid);
     }
+}
+
+#[test]
+fn the_webhook_reads_awkward_inputs() {
+    let database = EDITIONS[0].database();
+    let webhook = Webhook::start(&database);
+    let mut sent = Vec::new();
+    for input in awkward::inputs() {
+        let members: Option<Vec<_>> = fields(&input, "id", "key")
+            .map(|(name, value)| Some(format!(r#""{name}": {}"#, json(value)?)))
+            .collect();
+        if let Some(members) = members {
+            let body = format!("{{{}}}", members.join(", "));
+            assert_eq!(webhook.post(SECRET, body.as_bytes()), 202, "{body}");
+            sent.push(input);
+        }
+    }
+    assert_eq!(webhook.send("last"), 202);
+    expect_outcomes(&database, &sent);
 }
 
 /// Returns a folder with only the program.
