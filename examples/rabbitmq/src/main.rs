@@ -23,7 +23,10 @@ use lapin::{
     types::{AMQPValue, FieldTable},
 };
 use sequential_inbox_client::{HandlerError, Inbox, Message, consumer::Consumer};
-use tokio::time::sleep;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 use tokio_postgres::{NoTls, Transaction};
 use tokio_util::sync::CancellationToken;
 
@@ -33,6 +36,8 @@ const POLL_SIZE: u16 = 500;
 const CONCURRENCY: usize = 16;
 /// The loop and the workers share these connections.
 const POOL_SIZE: usize = 21;
+/// RabbitMQ changes these headers at a redelivery, which would pass for a new message if it has no id.
+const DELIVERY_COUNTERS: [&str; 2] = ["x-delivery-count", "x-acquired-count"];
 
 /// Declares the queue, and one for the messages that it cannot deliver.
 pub async fn declare(channel: &Channel) -> lapin::Result<()> {
@@ -67,10 +72,23 @@ pub async fn consume(
         .consumer("orders", book, ())
         .concurrency(CONCURRENCY)
         .batch_size(50)
-        .timeout(Duration::from_secs(20));
-    let workers = async { Ok(orders.work(CONCURRENCY, stop.cancelled()).await?) };
-    tokio::try_join!(workers, receive(&channel, &orders, stop))?;
-    Ok(())
+        .timeout(Duration::from_secs(20))
+        .shutdown_timeout(Duration::from_secs(20));
+
+    // When one of the two ends, its guard stops the other, which first finishes its handlers.
+    let stop = stop.child_token();
+    let (worked, received) = tokio::join!(
+        async {
+            let _guard = stop.clone().drop_guard();
+            orders.work(CONCURRENCY, stop.cancelled()).await
+        },
+        async {
+            let _guard = stop.clone().drop_guard();
+            receive(&channel, &orders, &stop).await
+        },
+    );
+    worked?;
+    received
 }
 
 async fn receive(
@@ -109,7 +127,7 @@ async fn pause(stop: &CancellationToken) -> bool {
 }
 
 /// Returns the message of a delivery. Without an id or a declared type, it becomes a dead letter.
-/// Without a correlation id or a binary header `key`, it is deduplicated but not ordered.
+/// Without a correlation id or a header `key`, it is deduplicated but not ordered.
 fn read(delivery: &Delivery) -> Message<'_> {
     let properties = &delivery.properties;
     let [message_type, id, order] = [
@@ -123,22 +141,40 @@ fn read(delivery: &Delivery) -> Message<'_> {
         [] => Message::tombstone(message_type, id),
         body => Message::new(message_type, id, body),
     };
-    // AMQP properties must be UTF-8, so a binary key needs a header.
-    let headers = properties.headers().as_ref();
-    let key = match headers.and_then(|it| it.inner().get("key")) {
-        _ if !order.is_empty() => order.as_bytes(),
-        Some(AMQPValue::ByteArray(key)) => key.as_slice(),
-        _ => &[],
-    };
-    message.context = (!key.is_empty()).then(|| Message::text_of(key));
     // With the header `traceparent`, a retry continues the producer's trace.
-    let all = headers.into_iter().flat_map(FieldTable::inner);
-    let texts = all.filter_map(|(name, value)| {
-        let bytes = value.as_long_string()?.as_bytes();
-        Some((name.as_str(), Message::text_of(bytes)))
-    });
-    message.headers = texts.collect();
+    let all = properties.headers().iter().flat_map(FieldTable::inner);
+    message.headers = all
+        .map(|(name, value)| (name.as_str(), text_of(value)))
+        .filter(|(name, _)| !DELIVERY_COUNTERS.contains(name))
+        .collect();
+    if id.is_empty() {
+        // The inbox tells such messages apart by their content, so it needs all of that.
+        let others = properties.clone().with_headers(FieldTable::default());
+        let (exchange, route) = (&delivery.exchange, &delivery.routing_key);
+        message.headers["amqp_delivery"] = format!("{exchange} {route} {others:?}").into();
+    }
+    // AMQP properties must be UTF-8, so a binary key needs a header.
+    let keys = [order, message.headers["key"].as_str().unwrap_or_default()];
+    let key = keys.into_iter().find(|it| !it.is_empty());
+    message.context = key.map(|it| it.to_owned().into());
     message
+}
+
+/// Returns a header's value. Producers choose different types for one key, which must stay one context.
+fn text_of(value: &AMQPValue) -> Option<String> {
+    Some(match value {
+        AMQPValue::Void => return None,
+        AMQPValue::LongString(it) => Message::text_of(it.as_bytes()).into(),
+        AMQPValue::ByteArray(it) => Message::text_of(it.as_slice()).into(),
+        AMQPValue::ShortShortInt(it) => it.to_string(),
+        AMQPValue::ShortShortUInt(it) => it.to_string(),
+        AMQPValue::ShortInt(it) => it.to_string(),
+        AMQPValue::ShortUInt(it) => it.to_string(),
+        AMQPValue::LongInt(it) => it.to_string(),
+        AMQPValue::LongUInt(it) => it.to_string(),
+        AMQPValue::LongLongInt(it) => it.to_string(),
+        other => format!("{other:?}"),
+    })
 }
 
 /// Your business logic. No retry can cure a malformed payload, so it becomes a dead letter at once.
@@ -160,8 +196,10 @@ async fn main() -> Result<(), HandlerError> {
     let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
 
     let stop = CancellationToken::new();
-    let ctrl_c = stop.clone();
-    tokio::spawn(async move { tokio::signal::ctrl_c().await.map(|()| ctrl_c.cancel()) });
+    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+        let (mut signal, stop) = (signal(kind)?, stop.clone());
+        tokio::spawn(async move { signal.recv().await.map(|()| stop.cancel()) });
+    }
     let channel = broker.create_channel().await?;
     declare(&channel).await?;
     consume(channel, &Inbox::new(pool), &stop).await

@@ -11,7 +11,7 @@ use std::{
 use inbox_test_support::{Database, start_cluster, wait_for};
 use lapin::{
     BasicProperties, Channel, Connection, ConnectionProperties,
-    options::{BasicPublishOptions, QueueDeclareOptions},
+    options::{BasicPublishOptions, QueueDeclareOptions, QueueDeleteOptions},
     types::{AMQPValue, FieldTable},
 };
 use sequential_inbox_client::{HandlerError, Inbox};
@@ -21,8 +21,10 @@ use tokio_postgres::NoTls;
 use tokio_util::sync::CancellationToken;
 
 #[allow(dead_code, reason = "the example's main function")]
-#[path = "../src/main.rs"]
+#[path = "../../src/main.rs"]
 mod example;
+mod inputs;
+mod signals;
 
 const TRACEPARENT: &str = "00-0123456789abcdef0123456789abcdef-0123456789abcdef-01";
 
@@ -31,6 +33,15 @@ async fn connect(broker: &Broker) -> (Connection, Channel) {
     let (address, properties) = (broker.amqp_url(), ConnectionProperties::default());
     let connection = Connection::connect(&address, properties).await.unwrap();
     let channel = connection.create_channel().await.unwrap();
+    (connection, channel)
+}
+
+/// Connects, and replaces the queue with an empty one.
+async fn new_queue(broker: &Broker) -> (Connection, Channel) {
+    let (connection, channel) = connect(broker).await;
+    let deleted = channel.queue_delete("orders".into(), QueueDeleteOptions::default());
+    deleted.await.unwrap();
+    example::declare(&channel).await.unwrap();
     (connection, channel)
 }
 
@@ -49,13 +60,17 @@ async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &s
         headers.insert("key".into(), AMQPValue::ByteArray(order.as_ref().into()));
         properties
     };
+    send(channel, properties.with_headers(headers), amount).await;
+}
+
+async fn send(channel: &Channel, properties: BasicProperties, amount: &str) {
     let options = BasicPublishOptions::default();
     let sent = channel.basic_publish(
         "".into(),
         "orders".into(),
         options,
         amount.as_bytes(),
-        properties.with_headers(headers),
+        properties,
     );
     sent.await.unwrap().await.unwrap();
 }
@@ -72,7 +87,8 @@ async fn waiting(channel: &Channel, queue: &str) -> u32 {
 
 fn prepare(database: &Database) {
     database.execute(
-        r#"CREATE TABLE booking (number serial, order_id text, event text, amount bigint);
+        r#"SET search_path = public, inbox;
+           CREATE TABLE booking (number serial, order_id text, event text, amount bigint);
            SELECT inbox_declare_sequence('orders', '30 days', '[{"type": "order.placed"},
              {"type": "order.paid", "releaseCondition": {"predecessor": "order.placed"}}]')"#,
     );
@@ -153,6 +169,17 @@ async fn each_delivery_is_booked_once_and_after_its_order() {
     assert_eq!(waiting(&channel, "orders").await, 0);
     assert_eq!(waiting(&channel, "orders.dead").await, 0);
     block_in_place(|| drop(database));
+}
+
+/// The cases share a broker, because its start costs more than all of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn it_copes_with_awkward_inputs_and_signals() {
+    let broker = block_in_place(|| Broker::start().unwrap());
+    inputs::are_read_with_each_type_of_header(&broker).await;
+    inputs::a_key_orders_whatever_its_type(&broker).await;
+    inputs::each_message_without_an_id_is_one_dead_letter(&broker).await;
+    signals::a_running_handler_finishes(&broker, "TERM").await;
+    signals::a_running_handler_finishes(&broker, "INT").await;
 }
 
 /// The consumer must outlive the outage: a lost connection would count as a delivery of all
