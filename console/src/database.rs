@@ -313,16 +313,26 @@ impl Session {
         filter: &Filter,
         after: &str,
     ) -> Result<(Vec<Row>, Option<String>), Error> {
+        self.page_above(0, filter, after).await
+    }
+
+    /// The same for the messages above an id.
+    pub(crate) async fn page_above(
+        &self,
+        id: i64,
+        filter: &Filter,
+        after: &str,
+    ) -> Result<(Vec<Row>, Option<String>), Error> {
         let sql = format!(
             "SELECT m.id, concat_ws('/', e.place, m.id) {FILTER}
-               AND $8 IN ('', e.status, e.flag)
+               AND $8 IN ('', e.status, e.flag) AND ($11::bigint = 0 OR m.id > $11)
                AND ((e.place, m.id) > (nullif(split_part($9, '/', 1), '')::numeric,
                    nullif(split_part($9, '/', 2), '')::bigint)) IS NOT FALSE
              ORDER BY e.place, m.id LIMIT $10"
         );
         let limit = PAGE as i64 + 1;
         let found = self
-            .filtered(&sql, filter, &[&filter.status, &after, &limit])
+            .filtered(&sql, filter, &[&filter.status, &after, &limit, &id])
             .await?;
         let ids: Vec<i64> = found.iter().take(PAGE).map(|row| row.get(0)).collect();
         let next = (found.len() > PAGE).then(|| found[PAGE - 1].get(1));
@@ -335,11 +345,14 @@ impl Session {
         self.query(&sql, &[&ids]).await
     }
 
-    /// Returns the processed messages that have one of these ids.
+    /// Returns the processed messages that have one of these ids. `OFFSET 0` forces a lookup for each name and id.
     pub(crate) async fn processed(&self, ids: &[String]) -> Rows {
         let sql = format!(
-            "{NAMES}, claim AS (SELECT * FROM inbox_claims)
-             {CLAIMED} AND c.id2 = ANY ($1) AND c.id1 IN (SELECT o.name FROM owner o)
+            "{NAMES}, claim AS (
+                 SELECT c.* FROM owner o
+                 CROSS JOIN (SELECT DISTINCT unnest($1::text[])) AS k (id)
+                 CROSS JOIN LATERAL (SELECT * FROM inbox_claims c WHERE c.id1 = o.name AND c.id2 = k.id OFFSET 0) AS c)
+             {CLAIMED}
              UNION ALL {PACKED}
              ORDER BY time DESC LIMIT 20"
         );

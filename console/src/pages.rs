@@ -11,19 +11,19 @@ use axum::{
 use httpdate::fmt_http_date;
 use maud::{Markup, html};
 use serde::Deserialize;
-use tokio_postgres::Row;
+use tokio_postgres::{Error, Row};
 
 use crate::{
     actions::{CLOSE, FORCE_IN_ORDER, RETRY, SKIP_GAP, act, missing_positions},
     buttons::{Failed, labelled},
-    database::{Console, Filter, PAGE, pattern},
+    database::{Console, Filter, PAGE, Session, pattern},
     layout::{
         Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
     },
     links::link,
     pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
-    queries::{CONTEXT, EXACT, FOUND, QUEUE, TYPES},
+    queries::{CONTEXT, EXACT, FOUND, QUEUE, SEARCHED, TYPES, UNSEARCHED},
     table::message_table,
     trials::{Report, Trials, Verdict, last_failure},
 };
@@ -58,13 +58,56 @@ pub(crate) struct Search {
     skip: i64,
 }
 
+/// The ids up to which a search leaves out contexts and stored messages. With 0, it reads all.
+#[derive(Default)]
+struct Unsearched {
+    contexts: i64,
+    messages: i64,
+}
+
+impl Unsearched {
+    async fn read(session: &Session, filter: &Filter) -> Result<Self, Error> {
+        if filter.exact {
+            return Ok(Self::default());
+        }
+        let rows = session.query(UNSEARCHED, &[&SEARCHED]).await?;
+        Ok(rows.first().map_or_else(Self::default, |row| Self {
+            contexts: row.get(0),
+            messages: row.get(1),
+        }))
+    }
+
+    fn render(&self, search: &str) -> Markup {
+        let all = Filter {
+            search: search.to_owned(),
+            ..Filter::default()
+        };
+        html! {
+            @if self.contexts > 0 {
+                p {
+                    strong { "Only the newest " (grouped(SEARCHED)) " contexts were searched for similar ids." }
+                    " To find an older one, enter its exact id."
+                }
+            }
+            @if self.messages > 0 {
+                p {
+                    strong { "Only the newest " (grouped(SEARCHED)) " stored messages were searched for this text." }
+                    " " a href=(link(&all)) { "Search all stored messages" } ", which takes longer."
+                }
+            }
+        }
+    }
+}
+
 /// Says what it means that no context or message has exactly the id that was searched for.
-fn no_exact_match(has_similar: bool) -> Markup {
+fn no_exact_match(search: &str, has_similar: bool, unsearched: &Unsearched) -> Markup {
     html! {
         p.answer {
             @if has_similar { "No exact match. These results contain the text, apart from case and punctuation." }
+            @else if unsearched.messages > 0 { "No exact match." }
             @else { "Nothing with this context or id is stuck." }
         }
+        (unsearched.render(search))
         p {
             "A context may have been processed and still not be found: with arrival ordering, finished contexts "
             "leave no record. To check a message, search for its whole id, which is kept for the retention."
@@ -89,11 +132,17 @@ pub(crate) async fn search(
     };
     let filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
+    let unsearched = Unsearched::read(&session, &filter).await?;
     let contexts = match filter.exact {
         true => session.contexts(EXACT, &[&search, &skip]).await?,
-        false => session.contexts(FOUND, &[&pattern(search), &skip]).await?,
+        false => {
+            let Unsearched { contexts, messages } = &unsearched;
+            session
+                .contexts(FOUND, &[&pattern(search), &skip, contexts, messages])
+                .await?
+        }
     };
-    let (mut messages, more) = session.page(&filter, "").await?;
+    let (mut messages, more) = session.page_above(unsearched.messages, &filter, "").await?;
     // The page of a context lacks the messages that are stored outside of it, such as those without an id.
     let is_only = filter.exact && messages.is_empty() && skip == 0;
     let ids = [
@@ -113,7 +162,7 @@ pub(crate) async fn search(
     let shown = &contexts[..contexts.len().min(PAGE)];
     let content = html! {
         h1 { "Search for “" bdi { (search) } "”" }
-        @if !filter.exact { (no_exact_match(!contexts.is_empty() || !messages.is_empty())) }
+        @if !filter.exact { (no_exact_match(search, !contexts.is_empty() || !messages.is_empty(), &unsearched)) }
         @if !shown.is_empty() {
             h2 { "Contexts" }
             (context_table(shown))

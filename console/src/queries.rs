@@ -396,43 +396,71 @@ pub(crate) const SINCE_TRIAL: &str = concat!("
 pub(crate) const LISTED: &str =
     "SELECT * FROM unnest($1::bigint[]) WITH ORDINALITY AS l (id, place)";
 
+/// How many contexts, and how many stored messages, a search for a text reads. No index can help it.
+pub(crate) const SEARCHED: i64 = 50_000;
+
+/// The newest context and the newest stored message beyond this limit, or 0 where there are fewer.
+pub(crate) const UNSEARCHED: &str = "
+    SELECT coalesce((SELECT i.id FROM sequence_instance i ORDER BY i.id DESC OFFSET $1 LIMIT 1), 0),
+        coalesce((SELECT m.id FROM sequenced_message m ORDER BY m.id DESC OFFSET $1 LIMIT 1), 0)";
+
 /// The contexts that a search finds by their own id, or by that of a message. Those with messages
-/// that are not processed come first.
+/// that are not processed come first. The last two parameters are the result of `UNSEARCHED`.
 #[rustfmt::skip]
 pub(crate) const FOUND: &str = concat!("
-    WITH stuck AS MATERIALIZED (
-        SELECT DISTINCT m.sequence_instance_id AS id, m.context_id COLLATE \"C\" AS context_id
-        FROM inbox_messages m
-        WHERE m.sequence_instance_id IS NOT NULL
-          AND ", contains!("$1", "m.name, m.context_id, m.message_type, m.idempotence_id"), ")
-    SELECT f.id, row_number() OVER (ORDER BY f.is_rest, f.context_id, f.id) AS place
+    SELECT f.id, row_number() OVER (ORDER BY bool_and(f.is_rest), f.context_id, f.id) AS place
     FROM (
-        SELECT s.id, s.context_id, false AS is_rest FROM stuck s
-        UNION ALL (
-            SELECT i.id, i.context_id, true FROM sequence_instance i
-            WHERE ", contains!("$1", "i.name, i.context_id"), "
-              AND NOT EXISTS (
-                  SELECT FROM sequenced_message m
-                  WHERE m.sequence_instance_id = i.id AND m.state <> 'SKIPPED')
-            ORDER BY i.name, i.context_id LIMIT $2::bigint + 51)) AS f
+        SELECT m.sequence_instance_id AS id, m.context_id COLLATE \"C\" AS context_id, false AS is_rest
+        FROM (SELECT * FROM inbox_messages m WHERE m.id > $4 OFFSET 0) AS m
+        WHERE m.sequence_instance_id IS NOT NULL
+          AND ", contains!("$1", "m.name, m.context_id, m.message_type, m.idempotence_id"), "
+        UNION ALL
+        SELECT i.id, i.context_id, true FROM (SELECT * FROM sequence_instance i WHERE i.id > $3 OFFSET 0) AS i
+        WHERE ", contains!("$1", "i.name, i.context_id"), ") AS f
+    GROUP BY f.id, f.context_id
     ORDER BY place LIMIT 51 OFFSET $2");
 
+/// The contexts that have exactly this id. Here and below, `OFFSET 0` forces a lookup with the whole key.
+/// Otherwise, PostgreSQL may read all of an index that has the id in its second column.
+#[rustfmt::skip]
+macro_rules! contexts_named {
+    ($id:literal) => { concat!("
+        SELECT i.id FROM sequence_type t CROSS JOIN LATERAL (
+            SELECT i.id FROM sequence_instance i WHERE i.name = t.name AND i.context_id = ", $id, " OFFSET 0) AS i") };
+}
+
+/// The records that have exactly this id, and the invalid ones that are stored outside of a context of this id.
+/// A type need not be declared, so a loose index scan lists them.
+#[rustfmt::skip]
+macro_rules! records_named {
+    ($id:literal) => { concat!("
+        WITH RECURSIVE stored (type) AS (
+            SELECT min(r.message_type) FROM sequenced_message r
+            UNION ALL
+            SELECT (SELECT min(r.message_type) FROM sequenced_message r WHERE r.message_type > s.type)
+            FROM stored s WHERE s.type IS NOT NULL)
+        SELECT r.* FROM stored s CROSS JOIN LATERAL (
+            SELECT r.id, r.sequence_instance_id FROM sequenced_message r
+            WHERE r.message_type = s.type AND r.idempotence_id = ", $id, " OFFSET 0) AS r
+        UNION ALL
+        SELECT r.id, NULL FROM sequenced_message r
+        WHERE r.invalid IS NOT NULL AND (r.sequence_instance_id IS NULL AND r.invalid ->> 'context' = ", $id, ") IS TRUE") };
+}
+
 /// Like `FOUND`, for the contexts that have exactly this id, or store a message that has it.
-pub(crate) const EXACT: &str = "
+#[rustfmt::skip]
+pub(crate) const EXACT: &str = concat!("
     SELECT f.id, f.id AS place
-    FROM (
-        SELECT i.id FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1
+    FROM (", contexts_named!("$1"), "
         UNION
-        SELECT m.sequence_instance_id FROM sequenced_message m
-        WHERE m.idempotence_id = $1 AND m.sequence_instance_id IS NOT NULL) AS f
-    ORDER BY place LIMIT 51 OFFSET $2";
+        SELECT r.sequence_instance_id FROM (", records_named!("$1"), ") AS r) AS f
+    WHERE f.id IS NOT NULL
+    ORDER BY place LIMIT 51 OFFSET $2");
 
 /// A row if a context or a stored message has exactly this id.
-pub(crate) const KNOWN: &str = "
-    SELECT FROM sequence_type t JOIN sequence_instance i ON i.name = t.name AND i.context_id = $1
-    UNION ALL
-    SELECT FROM sequenced_message m WHERE $1 IN (m.idempotence_id, m.invalid ->> 'context')
-    LIMIT 1";
+#[rustfmt::skip]
+pub(crate) const KNOWN: &str = concat!(
+    contexts_named!("$1"), " UNION ALL SELECT r.id FROM (", records_named!("$1"), ") AS r");
 
 /// The rejected messages among these ids, context by context, each after its predecessors: a type has
 /// more earlier types than any of those.
@@ -627,7 +655,11 @@ pub(crate) const FILTER: &str = concat!("
       AND ($6 = '' OR m.kind = $6)
       AND CASE
           WHEN $5 = '' THEN true
-          WHEN $7 THEN $5 IN (m.idempotence_id, ", context!(), ")
+          WHEN $7 THEN m.id = ANY (ARRAY(
+              SELECT r.id FROM (", records_named!("$5"), ") AS r
+              UNION ALL
+              SELECT r.id FROM (", contexts_named!("$5"), ") AS i
+              JOIN sequenced_message r ON r.sequence_instance_id = i.id))
           ELSE ", contains!("$5", context!(), ", m.name, m.message_type, m.idempotence_id, m.type,
               left(m.last_error, 500)"), "
       END");

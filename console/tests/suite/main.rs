@@ -7,6 +7,7 @@ mod began;
 mod browser;
 mod causes;
 mod compatibility;
+mod growth;
 mod limits;
 mod outage;
 mod pause;

@@ -1,0 +1,157 @@
+//! What a page reads does not grow with the history of the inbox.
+
+use inbox_test_support::{Database, wait_for};
+
+use crate::{Console, assert_says, cluster};
+
+const FINISHED: &str = include_str!("../../../tests/support/finished.sql");
+
+/// A message in each state that a page explains, in both sequences and a plain consumer.
+const STUCK: &str = "
+    SELECT inbox_put('order', 'early', 'waiting', '', type => 'paid'),
+        inbox_record_failure('order', 'refused', 'failed', '', type => 'placed', max_attempts => 1),
+        inbox_put('order', 'behind', 'failed', '', type => 'paid'),
+        inbox_claim('placed', 'bare', inbox_sequence('order', 'claimed')),
+        inbox_put('order', 'after', 'claimed', '', type => 'paid'),
+        inbox_put('account', 'second', 'gap', '', \"position\" => 2),
+        inbox_record_failure('order', '', 'invalid', '', type => 'paid'),
+        inbox_claim('mail', 'sent'), inbox_fail('mail', 'bounced', payload => '')";
+
+/// These count all stored messages.
+const LISTS: [&str; 5] = [
+    "/",
+    "/messages",
+    "/messages?status=dead",
+    "/messages?status=waiting&name=order",
+    "/messages?search=mistyped",
+];
+
+/// All other pages. A search for a text has a test of its own.
+const LOOKUPS: &str = "
+    SELECT ARRAY(
+        SELECT '/contexts/' || id FROM sequence_instance
+        UNION ALL SELECT '/contexts?search=' || unnest('{tidy, orphan, account, early, bare, invalid, sent}'::text[])
+        UNION ALL SELECT '/messages?search=' || unnest('{orphan, bounced}'::text[])
+        UNION ALL SELECT '/messages/' || id FROM inbox_messages WHERE idempotence_id IN ('orphan', 'after')
+        UNION ALL SELECT format('/messages/%s/error', id) FROM inbox_messages WHERE idempotence_id = 'orphan'
+            AND message_type = 'paid'
+        UNION ALL SELECT '/healthz')";
+
+/// Autovacuum would add to the counts.
+fn database() -> Database {
+    let database = Database::on(cluster());
+    database.execute(
+        "ALTER TABLE sequence_instance SET (autovacuum_enabled = off);
+         ALTER TABLE sequenced_message SET (autovacuum_enabled = off);
+         ALTER TABLE sequential_inbox_idempotence SET (autovacuum_enabled = off)",
+    );
+    database
+}
+
+/// Returns how many blocks of the tables with a history, and of their indexes, each page reads.
+fn blocks(database: &Database, paths: &[String]) -> Vec<i64> {
+    // A session reports what it has read when it ends.
+    const TOTAL: &str = "
+        SELECT CASE WHEN NOT EXISTS (
+            SELECT FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid())
+        THEN (SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read)::bigint
+            FROM pg_statio_user_tables
+            WHERE relname IN ('sequence_instance', 'sequenced_message', 'sequential_inbox_idempotence')) END";
+    let mut observer = database.observer();
+    let mut total = || -> i64 {
+        wait_for("the statistics", || {
+            observer.query_one(TOTAL, &[]).unwrap().get(0)
+        })
+    };
+    let count = |path: &String| {
+        let before = total();
+        let (status, page) = Console::new(database, &["--show-payloads"]).get(path);
+        assert!([200, 303].contains(&status), "{path}: {page}");
+        total() - before
+    };
+    paths.iter().map(count).collect()
+}
+
+fn add(database: &Database, kinds: &[&str], count: usize) {
+    for kind in kinds {
+        database.execute(&format!("CALL add_finished('{kind}', {count})"));
+    }
+    while database.value("SELECT more FROM inbox_housekeeping()") {}
+    database.execute(
+        "VACUUM ANALYZE sequence_instance, sequenced_message, sequential_inbox_idempotence",
+    );
+}
+
+/// Compares the pages with so many finished contexts of each kind, and with ten times as many.
+fn assert_constant(kinds: &[&str], count: usize, lists: &[&str]) {
+    let database = database();
+    database.execute(FINISHED);
+    database.execute(STUCK);
+    let mut paths: Vec<String> = database.value(LOOKUPS);
+    paths.extend(lists.iter().map(ToString::to_string));
+    let [few, many] = [count, 9 * count].map(|count| {
+        add(&database, kinds, count);
+        blocks(&database, &paths)
+    });
+    assert!(few.iter().sum::<i64>() > 0);
+    let counts = paths.iter().zip(few.into_iter().zip(many));
+    eprintln!("DEBUG {:?}", Vec::from_iter(counts.clone()));
+    // A row can move to another block, but no index gets another level at these sizes.
+    let grown = Vec::from_iter(counts.filter(|(_, (few, many))| *many > few + 10));
+    assert_eq!(grown, []);
+}
+
+#[test]
+fn no_page_grows_with_finished_contexts() {
+    let kinds = ["tidy", "reviewed", "unshipped", "abandoned", "account"];
+    assert_constant(&kinds, 150, &LISTS);
+}
+
+#[test]
+fn only_lists_grow_with_stored_messages() {
+    assert_constant(&["orphan"], 500, &[]);
+}
+
+#[test]
+fn a_search_for_a_text_is_bounded_and_says_so() {
+    let database = database();
+    let add = |first: i64, last: i64| {
+        database.execute(&format!(
+            "WITH added AS (
+                 INSERT INTO sequence_instance (name, context_id, retain_until)
+                 SELECT 'order', 'order-' || n || '-a', 'infinity' FROM generate_series({first}, {last}) AS n
+                 RETURNING id)
+             INSERT INTO sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
+             SELECT 'order', 'event-' || id || '-a', CASE WHEN id % 10 = 1 THEN id END, 'FAILED' FROM added;
+             ANALYZE sequence_instance, sequenced_message"
+        ));
+    };
+    let get = |path: &str| Console::new(&database, &[]).get(path);
+    let mistyped = ["/contexts?search=odrer-1".to_owned()];
+    database.execute("SELECT inbox_declare_sequence('order', ordering => 'arrival')");
+    add(1, 50_000);
+    let (_, page) = get("/contexts?search=ORDER-1-A");
+    assert!(
+        page.contains("order-1-a") && !page.contains("Only the newest"),
+        "{page}"
+    );
+    let at_the_limit = blocks(&database, &mistyped)[0];
+
+    add(50_001, 75_000);
+    let answer = get("/contexts?search=ORDER-1-A");
+    assert!(
+        !answer.1.contains("order-1-a") && !answer.1.contains("is stuck"),
+        "{answer:?}"
+    );
+    for what in ["contexts", "stored messages"] {
+        assert_says(
+            answer.clone(),
+            &format!("Only the newest 50,000 {what} were searched"),
+        );
+    }
+    assert_says(get("/contexts?search=ORDER-25001-A"), "order-25001-a");
+    assert_eq!(get("/contexts?search=order-1-a").0, 303);
+    let beyond = blocks(&database, &mistyped)[0];
+    eprintln!("DEBUG {at_the_limit} {beyond}");
+    assert!(beyond < at_the_limit * 11 / 10, "{at_the_limit}, {beyond}");
+}
