@@ -13,6 +13,7 @@ use tokio_postgres::{Error, Row};
 use crate::{
     database::{Filter, Session},
     layout::{Instead, describe, name, plural},
+    left_out::LeftOut,
     log::Entry,
     pause,
     queries::{CONTEXT, FORCE_OR_QUEUE, GAPS, QUEUE, REJECTED_IN_ORDER, SUCCESSORS},
@@ -163,20 +164,10 @@ fn ids(targets: &[String]) -> Vec<i64> {
     targets.iter().filter_map(|it| id(it)).collect()
 }
 
-/// Says why the buttons for many messages leave out those without an id.
-pub(crate) fn left_out(number: i64) -> String {
-    format!(
-        "Bulk retries leave out {} without a usable id, which would run out of order, and again after a resend. \
-         Ask the producer to resend with ids before you skip.",
-        plural(number, "message")
-    )
-}
-
 /// What a button acts on.
 struct Selection {
     targets: Vec<String>,
-    /// How many messages of the filter are left out.
-    without_id: i64,
+    left_out: LeftOut,
 }
 
 async fn select(
@@ -187,20 +178,21 @@ async fn select(
     until: &str,
 ) -> Result<Selection, Error> {
     let is_trial = target == "first";
-    let mut without_id = 0;
+    let mut left_out = LeftOut::default();
     let mut targets: Vec<String> = match target {
         "all" if action.name == SKIP_GAP.name => {
             let gaps = session.query(GAPS, &[&filter.name]).await?;
             gaps.iter().map(|row| row.get(0)).collect()
         }
         "all" | "first" => {
-            let rows = session
+            let mut rows = session
                 .targets(filter, action.statuses, until, is_trial)
                 .await?;
-            let is_left_out = |row: &&Row| action.runs_messages() && row.get("lacks_id");
-            without_id = rows.iter().filter(is_left_out).count() as i64;
-            let others = rows.iter().filter(|row| !is_left_out(row));
-            others.map(|row| row.get("target")).collect()
+            if action.runs_messages() {
+                left_out = LeftOut::among(&rows);
+                rows.retain(|row| !LeftOut::includes(row));
+            }
+            rows.iter().map(|row| row.get("target")).collect()
         }
         "selected" => {
             let selected = form.iter().filter(|(name, _)| name == "target");
@@ -221,10 +213,7 @@ async fn select(
     if is_trial {
         targets.truncate(TRIAL);
     }
-    Ok(Selection {
-        targets,
-        without_id,
-    })
+    Ok(Selection { targets, left_out })
 }
 
 /// Does what a form asks for, and returns what has happened. Its button has the name of an action.
@@ -258,11 +247,9 @@ pub(crate) async fn act(
     };
     // What has changed since the question was asked was not meant.
     let until = field(form, "until").unwrap_or(&session.time);
-    let Selection {
-        targets,
-        without_id,
-    } = select(session, (action, target), form, filter, until).await?;
-    let omission = (without_id > 0).then(|| left_out(without_id));
+    let Selection { targets, left_out } =
+        select(session, (action, target), form, filter, until).await?;
+    let omission = left_out.explanation();
     if targets.is_empty() {
         return Ok(omission.unwrap_or("No message is selected.".to_owned()));
     }

@@ -33,7 +33,7 @@ pub(crate) fn button_for_all(action: &Action, number: i64, about: &str) -> Marku
     labelled(action, &action.applied_to(&targets), "all", about)
 }
 
-/// A retry that may crash a process again, or run a message twice.
+/// A retry that may crash a process again, or run a message twice or without its payload.
 pub(crate) fn retry_anyway(targets: &str, target: &str, about: &str) -> Markup {
     let text = format!("{} anyway", RETRY.applied_to(targets));
     styled("final", &RETRY, &text, target, about)
@@ -41,7 +41,7 @@ pub(crate) fn retry_anyway(targets: &str, target: &str, about: &str) -> Markup {
 
 /// The failed messages that match the filter in the URL of a form.
 pub(crate) struct Failed {
-    /// How many a retry of all takes, so without those that lack an id.
+    /// How many a retry of all takes, so without those that lack an id or a payload.
     pub(crate) number: i64,
     /// How many of them have crashed a process.
     pub(crate) poison: i64,
@@ -67,8 +67,9 @@ impl Failed {
         };
         html! {
             @if has_trial { (retry(for_trial, &format!("Retry {TRIAL} first"), "first")) }
-            @if self.poison > 0 { (retry_anyway(all, "all", about)) } @else if self.number > 0 {
-                (retry(for_all, &RETRY.applied_to(all), "all"))
+            @if self.number > 0 {
+                @if self.poison > 0 { (retry_anyway(all, "all", about)) }
+                @else { (retry(for_all, &RETRY.applied_to(all), "all")) }
             }
         }
     }

@@ -6,11 +6,13 @@ use maud::{Markup, html};
 use tokio_postgres::{Error, Row};
 
 use crate::{
-    actions::{FORCE_IN_ORDER, SKIP, SKIP_GAP, left_out},
+    actions::{FORCE_IN_ORDER, SKIP, SKIP_GAP},
     buttons::{Failed, button_for_all},
     database::{Filter, Session},
     layout::{Page, age, awaited, example, grouped, name, plural, time},
+    left_out::LeftOut,
     links::{link, list, on_overview},
+    picture::claim_repair,
     queries::{BEGAN, FAILURES, GROUPED, LISTED},
     trials::{Report, Results, Trials, Verdict},
 };
@@ -204,7 +206,7 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
         },
         notes: html! {
             @if !is_folded && !is_poison { (example(row, &title)) }
-            @if let number @ 1.. = row.get::<_, i64>("without_id") { p.facts { (left_out(number)) } }
+            @if let Some(text) = LeftOut::of(row).explanation() { p.facts { (text) } }
         },
         trial: None,
     }
@@ -214,7 +216,7 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
 fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> Markup {
     let (number, poison): (i64, i64) = (row.get("messages"), row.get("poison"));
     let failed = Failed {
-        number: number - row.get::<_, i64>("without_id"),
+        number: number - LeftOut::of(row).total(),
         poison,
         verdict,
     };
@@ -223,7 +225,7 @@ fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> 
         form method="post" action=(on_overview(filter)) {
             @if is_dead && row.get("are_rejected") {
                 @if row.get("can_retry") { (failed.buttons(about)) }
-                (button_for_all(&FORCE_IN_ORDER, number, about))
+                @if failed.number > 0 { (button_for_all(&FORCE_IN_ORDER, failed.number, about)) }
             } @else if !is_dead && poison == 0 {
                 (failed.buttons_for(&format!("{} now", grouped(number)), about))
             } @else {
@@ -234,10 +236,10 @@ fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> 
     }
 }
 
-/// The contexts of a sequence that wait for a message that has not arrived.
+/// The contexts of a sequence that wait for a message that has not arrived, or was only claimed.
 async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
     let (sequence, number): (&str, i64) = (row.get("name"), row.get("contexts"));
-    let is_gap = row.get::<_, &str>("cause") == "gap";
+    let [is_gap, is_claimed] = ["gap", "claimed"].map(|it| row.get::<_, &str>("cause") == it);
     let ids: Vec<i64> = row.get("oldest");
     let oldest = session.contexts(LISTED, &[&ids]).await?;
     let waiting = list("waiting", "", sequence);
@@ -270,7 +272,8 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
         },
         facts: html! {
             strong { bdi { (sequence) } } " · " (plural(row.get("waiting"), "waiting message"))
-            " · for " (time(row.get("since"))) " · ask the producer to resend it"
+            " · for " (time(row.get("since")))
+            @if !is_claimed { " · ask the producer to resend it" }
         },
         repair: html! {
             a.button href=(href) { "Show what waits" }
@@ -278,7 +281,7 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
                 form method="post" action=(on_overview(&filter)) { (button_for_all(&SKIP_GAP, number, sequence)) }
             }
         },
-        notes: html! {},
+        notes: html! { @if is_claimed { p.facts { (claim_repair()) } } },
         trial: None,
     })
 }

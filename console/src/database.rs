@@ -288,7 +288,7 @@ impl Session {
         };
         let sql = format!(
             "SELECT m.message_type, e.status, e.flag, count(*), count(*) FILTER (WHERE e.is_poison) AS poison,
-                 count(*) FILTER (WHERE e.lacks_id) AS without_id
+                 count(*) FILTER (WHERE e.lacks_id) AS without_id, count(*) FILTER (WHERE e.lacks_payload) AS without_payload
              {FILTER} GROUP BY 1, 2, 3 ORDER BY 1"
         );
         self.filtered(&sql, &filter, &[]).await
@@ -299,7 +299,7 @@ impl Session {
         let sql = format!(
             "SELECT m.message_type, e.error, count(*), max(m.state_changed_at) AS time,
                  count(*) FILTER (WHERE e.is_poison) AS poison, count(*) FILTER (WHERE e.lacks_id) AS without_id,
-                 min(e.headline) AS example
+                 count(*) FILTER (WHERE e.lacks_payload) AS without_payload, min(e.headline) AS example
              {FILTER} AND $8 IN (e.status, e.flag)
              GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT 20"
         );
@@ -372,7 +372,7 @@ impl Session {
         self.query(&sql, &[&instance]).await
     }
 
-    /// Returns all messages of a filter that have one of these states, each with its `target` and `lacks_id`.
+    /// Returns all messages of a filter that have one of these states, each with its `target` and what it lacks.
     /// Those that have changed after a time are left out, and from a trial also poison messages.
     pub(crate) async fn targets(
         &self,
@@ -382,7 +382,8 @@ impl Session {
         is_trial: bool,
     ) -> Rows {
         let sql = format!(
-            "SELECT concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target, e.lacks_id {FILTER}
+            "SELECT concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target, e.lacks_id, e.lacks_payload
+             {FILTER}
                AND e.status = ANY ($8) AND $9 IN ('', e.status, e.flag)
                AND (extract(epoch FROM m.state_changed_at) <= nullif($10, '')::numeric) IS NOT FALSE
                AND NOT ($11 AND e.is_poison)

@@ -13,6 +13,7 @@ mod connection;
 mod database;
 mod health;
 mod layout;
+mod left_out;
 mod links;
 mod log;
 mod messages;

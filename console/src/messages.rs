@@ -13,13 +13,14 @@ use serde::Deserialize;
 use tokio_postgres::Row;
 
 use crate::{
-    actions::{FORCE_IN_ORDER, RETRY, SKIP, act, left_out},
+    actions::{FORCE_IN_ORDER, RETRY, SKIP, act},
     buttons::{Failed, button_for_all},
     database::{Console, Filter, Session},
     layout::{
         Fields, Instead, Page, address, cell, example, grouped, head, name, number, page, plural,
         time,
     },
+    left_out::LeftOut,
     links::link,
     pause::banners,
     queries::{ERRORS, GROUPED},
@@ -78,9 +79,9 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row], results: &Res
                     (cell("Newest", time(row.get("time"))))
                     td.right.actions { @if session.may_act {
                         form method="post" action=(link(&group)) {
-                            @let [number, poison, without_id] = ["count", "poison", "without_id"].map(|it| row.get::<_, i64>(it));
+                            @let [number, poison] = ["count", "poison"].map(|it| row.get::<_, i64>(it));
                             @let verdict = trial.as_ref().map(Report::verdict);
-                            (Failed { number: number - without_id, poison, verdict }.buttons(row.get("error")))
+                            (Failed { number: number - LeftOut::of(row).total(), poison, verdict }.buttons(row.get("error")))
                             (button_for_all(&SKIP, number, row.get("error")))
                         }
                     } }
@@ -155,16 +156,21 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
 }
 
 fn bulk_actions(filter: &Filter, counts: &[Row], verdict: Option<Verdict>) -> Markup {
-    let [failed, poison, without_id] =
-        ["count", "poison", "without_id"].map(|it| sum(it, filter, counts, RETRY.statuses));
-    let stuck = count(filter, counts, FORCE_IN_ORDER.statuses) - without_id;
+    let [failed, poison, without_id, without_payload] =
+        ["count", "poison", "without_id", "without_payload"]
+            .map(|it| sum(it, filter, counts, RETRY.statuses));
+    let left_out = LeftOut {
+        without_id,
+        without_payload,
+    };
+    let stuck = count(filter, counts, FORCE_IN_ORDER.statuses) - left_out.total();
     html! {
         form.buttons method="post" action=(link(filter)) {
             "All matching messages: "
-            (Failed { number: failed - without_id, poison, verdict }.buttons(""))
+            (Failed { number: failed - left_out.total(), poison, verdict }.buttons(""))
             @if stuck > 0 { (button_for_all(&FORCE_IN_ORDER, stuck, "")) }
             (button_for_all(&SKIP, count(filter, counts, SKIP.statuses), ""))
-            @if without_id > 0 { span.facts { (left_out(without_id)) } }
+            @if let Some(text) = left_out.explanation() { span.facts { (text) } }
             @if poison > 0 { span.poison { "Includes " (plural(poison, "message")) " that crashed a process." } }
         }
     }
@@ -283,7 +289,7 @@ pub(crate) async fn message(
             }
         }
         (message_table(&session, &messages).await?)
-        (payload_hint(&session))
+        @if !row.get::<_, bool>("lacks_payload") { (payload_hint(&session)) }
         @if !errors.is_empty() {
             h2 { "Errors" @if attempts > 1 { small { " of " (plural(attempts.into(), "failure")) ", newest first" } } }
             ol.errors {

@@ -20,6 +20,7 @@ use crate::{
     layout::{
         Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
     },
+    left_out::LeftOut,
     links::link,
     pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
@@ -185,8 +186,15 @@ pub(crate) async fn search(
 }
 
 /// The buttons of a context, the safest first. Each one is only there if it has an effect.
-fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdict>) -> Markup {
+fn repairs(
+    context: &Row,
+    types: &[Row],
+    messages: &[Row],
+    left_out: LeftOut,
+    verdict: Option<Verdict>,
+) -> Markup {
     let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
+    let failed = failed - left_out.total();
     let target = context.get("target");
     let can_retry =
         |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
@@ -194,7 +202,7 @@ fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdi
     let is_open = context.get::<_, &str>("state") == "OPEN";
     let lacks_predecessor = types
         .iter()
-        .any(|row| row.get::<_, &str>("status") == "missing")
+        .any(|row| ["missing", "only-claimed"].contains(&row.get("status")))
         || messages.iter().any(|row| row.get("rejected"));
     let close = match waiting {
         0 => CLOSE.button.to_owned(),
@@ -208,10 +216,11 @@ fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdi
             @if let Some(positions) = missing_positions(context).filter(|_| is_open) {
                 (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))
             }
-            @if lacks_predecessor {
+            @if lacks_predecessor && waiting + failed > 0 {
                 (labelled(&FORCE_IN_ORDER, &FORCE_IN_ORDER.applied_to(&plural(waiting + failed, "message")), "all", ""))
             }
             @if is_open { (labelled(&CLOSE, &close, target, "")) }
+            @if let Some(text) = left_out.explanation() { span.facts { (text) } }
         }
     }
 }
@@ -243,6 +252,7 @@ pub(crate) async fn context(
     let types = session.query(TYPES, &[&sequence, &id, &waits_for]).await?;
     let queue = session.query(QUEUE, &[&id]).await?;
     let (messages, more) = session.page(&filter, "").await?;
+    let left_out = LeftOut::among(&session.targets(&filter, &["dead"], "", false).await?);
     let processed = session.processed_in(id).await?;
     let results = trials.results(&session).await?;
     let trial = results.about(&filter, last_failure(&messages));
@@ -258,7 +268,7 @@ pub(crate) async fn context(
         } @else {
             div { (order(&types)) }
         }
-        @if session.may_act { (repairs(context, &types, &messages, trial.as_ref().map(Report::verdict))) }
+        @if session.may_act { (repairs(context, &types, &messages, left_out, trial.as_ref().map(Report::verdict))) }
         @if let Some(trial) = &trial { (trial.render()) }
         @if !messages.is_empty() {
             h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }

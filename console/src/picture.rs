@@ -18,6 +18,17 @@ const COLUMNS: usize = 6;
 /// How many messages of a queue are drawn.
 const LINE: usize = 8;
 
+pub(crate) const ONLY_CLAIMED: &str = "was only claimed with inbox_claim";
+
+/// Says what to do about a predecessor that was only claimed.
+pub(crate) fn claim_repair() -> Markup {
+    html! {
+        "A message that " (ONLY_CLAIMED) " never counts as a predecessor, and a resend of it is a duplicate. "
+        "Force its successor with “Process anyway” on the page of the context. "
+        "From now on, deliver that type through a consumer or inbox_take."
+    }
+}
+
 /// Returns a sign and a word for the status of a message or message type.
 fn describe(status: &str) -> (&'static str, &'static str) {
     match status {
@@ -25,6 +36,7 @@ fn describe(status: &str) -> (&'static str, &'static str) {
         "skipped" => ("↷", "skipped"),
         "passed" => ("?", "processed or skipped"),
         "claimed" => ("✓", "claimed"),
+        "only-claimed" => ("!", "only claimed"),
         "ready" => ("▶", "ready"),
         "waiting" => ("⋯", "waiting"),
         "dead" => ("✕", "dead letter"),
@@ -54,6 +66,7 @@ fn reason(message: Option<&Row>) -> String {
         "ready" => "is ready, but no consumer has fetched it".to_owned(),
         "leased" => "is leased to a worker".to_owned(),
         "waiting" => "is queued".to_owned(),
+        "claimed" | "only-claimed" => ONLY_CLAIMED.to_owned(),
         _ => "has not arrived".to_owned(),
     }
 }
@@ -125,6 +138,7 @@ pub(crate) fn answer(context: &Row, types: &[Row], queue: &[Row]) -> Markup {
             }
             @if !causes.is_empty() { "." }
         }
+        @if types.iter().any(|it| is_in(it, &["only-claimed"])) { p { (claim_repair()) } }
     }
 }
 

@@ -24,6 +24,14 @@ macro_rules! lacks_id {
     };
 }
 
+/// Whether the row `m` is any other dead letter whose payload was omitted, as `inbox_fail` allows.
+#[rustfmt::skip]
+macro_rules! lacks_payload {
+    () => { concat!("
+        (m.status = 'dead' AND m.payload_size IS NULL AND NOT ", lacks_id!(), "
+            AND (SELECT NOT p.is_tombstone FROM sequenced_message p WHERE p.id = m.id))") };
+}
+
 /// The context of the row `m`, also if the message is invalid and stored outside of it.
 macro_rules! context {
     () => {
@@ -38,12 +46,22 @@ macro_rules! contains {
         r"lower(concat_ws(E'\x01', ", $($fields),+, r#") COLLATE "default") ~ "#, $pattern) };
 }
 
-/// Whether the release condition of the row `m` holds for the types that are processed, ready or waiting:
-/// those with a claim. Each row of `proof` lists the conditions that are still open on one way through the
-/// alternatives.
-macro_rules! condition_holds {
+/// Whether the claim `c` is from `inbox_claim`, and so never counts as a predecessor.
+macro_rules! is_only_claimed {
     () => {
-        "EXISTS (
+        "(c.processed_at IS NULL AND NOT EXISTS (
+            SELECT FROM sequenced_message r
+            WHERE r.message_type = c.message_type AND r.idempotence_id = c.idempotence_id
+              AND (r.sequence_instance_id = c.sequence_instance_id) IS TRUE OFFSET 0))"
+    };
+}
+
+/// Whether the release condition of the row `m` holds for the types that are processed, ready or waiting.
+/// Each row of `proof` lists the conditions that are still open on one way through the alternatives.
+#[rustfmt::skip]
+macro_rules! condition_holds {
+    () => { concat!("
+        EXISTS (
             WITH RECURSIVE proof (goals) AS (
                 SELECT CASE WHEN t.release_condition IS NULL THEN '[]' ELSE jsonb_build_array(t.release_condition) END
                 FROM sequence_message_type t WHERE t.message_type = m.message_type
@@ -55,9 +73,35 @@ macro_rules! condition_holds {
                     UNION ALL SELECT '[]' WHERE EXISTS (
                         SELECT FROM sequential_inbox_idempotence c
                         WHERE c.sequence_instance_id = m.sequence_instance_id
-                          AND (c.message_type = p.goals -> 0 ->> 'predecessor') IS TRUE)) AS step (goals))
-            SELECT FROM proof WHERE goals = '[]')"
-    };
+                          AND (c.message_type = p.goals -> 0 ->> 'predecessor') IS TRUE
+                          AND NOT ", is_only_claimed!(), ")) AS step (goals))
+            SELECT FROM proof WHERE goals = '[]')") };
+}
+
+/// The predecessors that the row `m` waits for in vain, or did until its context ended: they were only claimed.
+#[rustfmt::skip]
+macro_rules! claimed_predecessors {
+    () => { concat!("
+        ARRAY(
+            SELECT k.type
+            FROM unnest((SELECT t.predecessors FROM sequence_message_type t WHERE t.message_type = m.message_type))
+                AS k (type)
+            WHERE (m.state = 'WAITING' OR m.state = 'FAILED' AND m.rejected_because = 'instance_ended')
+              AND CASE WHEN (
+                  SELECT bool_and(", is_only_claimed!(), ") FROM sequential_inbox_idempotence c
+                  WHERE c.sequence_instance_id = m.sequence_instance_id AND (c.message_type = k.type) IS TRUE)
+              THEN NOT ", condition_holds!(), " END)") };
+}
+
+/// The same for all stored messages of an instance. Those of one type wait for the same, so one is enough.
+#[rustfmt::skip]
+macro_rules! claimed_predecessors_in {
+    ($instance:literal) => { concat!("
+        ARRAY(
+            SELECT unnest(", claimed_predecessors!(), ")
+            FROM (
+                SELECT DISTINCT m.sequence_instance_id, m.message_type, m.state, m.rejected_because
+                FROM sequenced_message m WHERE m.sequence_instance_id = ", $instance, ") AS m)") };
 }
 
 /// Whether its sequence has rejected the row `m`, and a retry would not change that. In a context that has
@@ -159,6 +203,7 @@ macro_rules! derived {
         ", headline!(200), " AS headline,
         ", is_poison!(), " AS is_poison,
         ", lacks_id!(), " AS lacks_id,
+        ", lacks_payload!(), " AS lacks_payload,
         CASE m.status WHEN 'dead' THEN -1 ELSE 1 END
             * extract(epoch FROM m.state_changed_at) AS place) AS e") };
 }
@@ -232,10 +277,11 @@ pub(crate) const NO_HOUSEKEEPING: &str = "
     WHERE last_housekeeping_at IS NULL OR last_housekeeping_at < now() - interval '15 minutes'";
 
 /// The contexts with waiting messages, as `c`. The `cause` is `gap`, `failure`, `missing` for a
-/// predecessor that has not arrived, or NULL if the messages are only a backlog.
+/// predecessor that has not arrived, `claimed` for one that was only claimed, or NULL if the messages are only a backlog.
+#[rustfmt::skip]
 macro_rules! waiting_contexts {
-    () => {
-        "(SELECT i.id, i.name, l.waiting, l.since, concat_ws('/', i.id, i.state, i.next_position) AS target,
+    () => { concat!("
+        (SELECT i.id, i.name, l.waiting, l.since, concat_ws('/', i.id, i.state, i.next_position) AS target,
             CASE
                 WHEN i.next_position IS NOT NULL AND NOT EXISTS (
                     SELECT FROM sequenced_message m
@@ -243,6 +289,7 @@ macro_rules! waiting_contexts {
                       AND m.state IN ('INCOMING', 'WAITING', 'READY', 'FAILED')) THEN 'gap'
                 WHEN l.moves THEN NULL
                 WHEN l.has_retry OR l.has_failed AND t.on_failure = 'block' THEN 'failure'
+                WHEN ", claimed_predecessors_in!("i.id"), " <> '{}' THEN 'claimed'
                 ELSE 'missing'
             END AS cause
         FROM (
@@ -255,8 +302,7 @@ macro_rules! waiting_contexts {
             GROUP BY 1 HAVING bool_or(m.state = 'WAITING')) AS l
         JOIN sequence_instance i USING (id)
         JOIN sequence_type t USING (name)
-        OFFSET 0) AS c"
-    };
+        OFFSET 0) AS c") };
 }
 
 /// The blocked contexts of each sequence and cause, with the three that have waited longest.
@@ -292,6 +338,7 @@ pub(crate) const FAILURES: &str = concat!("
             m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
             min(e.headline) AS first, max(e.headline) AS last,
             count(*) FILTER (WHERE e.is_poison) AS poison, count(*) FILTER (WHERE e.lacks_id) AS without_id,
+            count(*) FILTER (WHERE e.lacks_payload) AS without_payload,
             bool_or(m.invalid OR NOT $1 OR NOT ", stays_rejected!(), ") AS can_retry,
             bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid,
             array_agg(m.id) FILTER (WHERE $1) AS ids
@@ -306,6 +353,7 @@ pub(crate) const FAILURES: &str = concat!("
                 ELSE 'Various errors, too many to group. Search them.'
             END AS title,
             min(f.first) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
+            sum(f.without_payload)::bigint AS without_payload,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected AND NOT f.has_invalid) AS are_rejected,
             count(*) FILTER (WHERE w.waiting > 0) AS contexts, sum(w.waiting)::bigint AS waiting
@@ -326,6 +374,7 @@ pub(crate) const FAILURES: &str = concat!("
     shown AS (
         SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
             min(f.example) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
+            sum(f.without_payload)::bigint AS without_payload,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
             sum(f.waiting)::bigint AS waiting, count(*) OVER () AS cards
@@ -534,6 +583,10 @@ pub(crate) const TYPES: &str = concat!("
                 SELECT FROM sequential_inbox_idempotence c
                 WHERE c.sequence_instance_id = $2 AND c.message_type = d.name
                   AND c.processed_at IS NOT NULL) THEN 'processed'
+            WHEN d.name = ANY (", claimed_predecessors_in!("$2"), ") THEN 'only-claimed'
+            WHEN EXISTS (
+                SELECT FROM sequential_inbox_idempotence c
+                WHERE c.sequence_instance_id = $2 AND c.message_type = d.name) THEN 'claimed'
             WHEN d.is_needed THEN 'missing'
             ELSE 'expected'
         END AS status
@@ -600,7 +653,8 @@ pub(crate) const STORED: &str = concat!("
         concat_ws('/', m.id, extract(epoch FROM m.state_changed_at)) AS target,
         CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at
             ELSE m.state_changed_at END AS time,
-        ", lacks_id!(), " AS lacks_id
+        ", lacks_id!(), " AS lacks_id, ", lacks_payload!(), " AS lacks_payload,
+        ", claimed_predecessors!(), " AS claimed_predecessors
     FROM inbox_messages m");
 
 /// The same for messages of which only the claim is left. The caller defines `claim`.
@@ -617,7 +671,8 @@ pub(crate) const CLAIMED: &str = "
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
         false AS invalid, NULL AS label, NULL::timestamptz AS leased_until,
         NULL::timestamptz AS lease_expired_at, false AS is_poison, NULL AS target,
-        coalesce(c.processed_at, c.claimed_at) AS time, false AS lacks_id
+        coalesce(c.processed_at, c.claimed_at) AS time, false AS lacks_id, false AS lacks_payload,
+        '{}'::text[] AS claimed_predecessors
     FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
         SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2)";
@@ -635,7 +690,7 @@ pub(crate) const PACKED: &str = "
     SELECT NULL, o.name, o.name, k.id, NULL, NULL, NULL, 'claimed', 0,
         format('between %s and %s UTC', to_char(p.claimed_at AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI'),
             to_char(t.before AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI')),
-        false, NULL, false, NULL, NULL, NULL, false, NULL, t.before, false
+        false, NULL, false, NULL, NULL, NULL, false, NULL, t.before, false, false, '{}'
     FROM owner o
     CROSS JOIN (SELECT DISTINCT id FROM unnest($1) AS id WHERE octet_length(id) BETWEEN 1 AND 1024) AS k
     CROSS JOIN LATERAL inbox_lookup(o.name, k.id) AS p

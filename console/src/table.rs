@@ -8,7 +8,8 @@ use crate::{
     buttons::{button, retry_anyway},
     database::Session,
     layout::{Page, awaited, head, name, time},
-    picture::badge,
+    left_out::LeftOut,
+    picture::{ONLY_CLAIMED, badge},
 };
 
 /// The status and title of each list: the tabs of the messages, and the columns of the overview.
@@ -44,12 +45,18 @@ fn details(row: &Row, payload: Option<&String>) -> Markup {
     html! {
         @if row.get("is_poison") { div.poison { "It has crashed a process." } }
         @if row.get("lacks_id") { div.poison { "A retry runs it out of order, and a resend runs it again." } }
+        @if row.get("lacks_payload") {
+            div.poison { "No payload is stored. A retry delivers a tombstone, and the real resend is then dropped." }
+        }
         @if let Some(until) = row.get("leased_until") {
             div { "lease expires " (time(Some(until))) }
         } @else if let Some(at) = row.get("lease_expired_at") {
             div { "lease expired " (time(Some(at))) " ago: its handler still runs, or no worker polls" }
         } @else if let Some(waits_for) = row.get("waits_for") {
             div { "waits for " (awaited(waits_for)) }
+        }
+        @for claimed in row.get::<_, Vec<&str>>("claimed_predecessors") {
+            div { bdi { (claimed) } " " (ONLY_CLAIMED) }
         }
         @if row.get::<_, Option<&str>>("error").is_some() { span.short { (name(row, "error")) } }
         @if let Some(number @ 2..) = row.get::<_, Option<i32>>("attempts") {
@@ -102,7 +109,7 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
             td { (details(row, payload)) }
             td.right.actions {
                 @for action in actions {
-                    @if action.name == RETRY.name && (row.get("is_poison") || row.get("lacks_id")) {
+                    @if action.name == RETRY.name && (row.get("is_poison") || LeftOut::includes(row)) {
                         (retry_anyway("it", target, &label))
                     } @else {
                         (button(action, target, &label))

@@ -185,3 +185,80 @@ fn bulk_retries_leave_out_messages_without_an_id() {
         "Skipped 12 messages.",
     );
 }
+
+#[test]
+fn bulk_retries_leave_out_dead_letters_without_a_payload() {
+    const REASON: &str =
+        "Bulk retries leave out 1 message stored without a payload: a worker would get a tombstone";
+    let order = Order::new(CONDITIONS, &[]);
+    let Order { console, database } = &order;
+    database.execute(
+        "SELECT inbox_fail('placed', 'placed', inbox_sequence('order', 'order-1'), 'sold out')",
+    );
+    for path in ["/", "/messages?status=dead", "/contexts/1"] {
+        assert_says(console.get(path), REASON);
+        assert!(!console.get(path).1.contains("name=\"retry\" value=\"all\""));
+    }
+    for text in ["No payload is stored.", "Retry it anyway"] {
+        assert_says(console.get("/messages/2"), text);
+    }
+    for form in [
+        "retry=first",
+        "retry=all",
+        "force=all",
+        "force_in_order=all",
+    ] {
+        // A real tombstone is retried.
+        database.execute(&format!(
+            "SELECT inbox_record_failure('mail', '{form}', payload => NULL, max_attempts => 1)"
+        ));
+        let answer = console.post("/?status=dead", &format!("{form}&confirmed=yes"));
+        assert_says(answer, &format!("ed 1 message. {REASON}"));
+    }
+    assert_eq!(order.drain(), [""; 0]);
+    order.put("placed");
+    assert_eq!(order.drain(), ["placed"]);
+}
+
+const CLAIM: &str = "SELECT inbox_claim('placed', 'placed', inbox_sequence('order', 'order-1'))";
+
+#[test]
+fn a_predecessor_that_was_only_claimed_is_named_with_its_repair() {
+    const REPAIR: &str = "a resend of it is a duplicate. Force its successor";
+    for has_expired in [false, true] {
+        let order = Order::new(CONDITIONS, &["shipped", "paid"]);
+        let console = &order.console;
+        assert_says(console.get("/"), "ask the producer");
+        order.database.execute(CLAIM);
+        order.put("placed");
+        assert_says(console.get("/"), REPAIR);
+        assert!(!console.get("/").1.contains("ask the producer"));
+        assert_says(
+            console.get("/contexts/1"),
+            "It waits for placed , which was only claimed",
+        );
+        if has_expired {
+            order.expire();
+        }
+        assert_eq!(order.offers_retry(), [false; 2]);
+        assert_says(console.get("/messages/4"), "placed was only claimed");
+        for text in [REPAIR, "Process 2 messages anyway"] {
+            assert_says(console.get("/contexts/1"), text);
+        }
+        order.force("/contexts/1");
+        assert_eq!(order.drain(), ["paid", "shipped"]);
+    }
+}
+
+#[test]
+fn a_claim_that_nothing_waits_for_is_no_cause() {
+    let order = Order::new(CONDITIONS, &["delivered"]);
+    order.database.execute(CLAIM);
+    assert_says(order.console.get("/contexts/1"), "placed placed ✓ claimed");
+    for path in ["/", "/contexts/1"] {
+        assert!(
+            !order.console.get(path).1.contains("only claimed"),
+            "{path}"
+        );
+    }
+}

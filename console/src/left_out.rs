@@ -1,0 +1,62 @@
+//! The dead letters that the buttons for many messages do not run, and why.
+
+use tokio_postgres::Row;
+
+use crate::layout::plural;
+
+/// A message that lacks both counts as one without an id.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LeftOut {
+    pub(crate) without_id: i64,
+    pub(crate) without_payload: i64,
+}
+
+impl LeftOut {
+    /// Reads a row that has counted them.
+    pub(crate) fn of(group: &Row) -> Self {
+        Self {
+            without_id: group.get("without_id"),
+            without_payload: group.get("without_payload"),
+        }
+    }
+
+    pub(crate) fn among(messages: &[Row]) -> Self {
+        let count = |column: &str| messages.iter().filter(|row| row.get(column)).count() as i64;
+        Self {
+            without_id: count("lacks_id"),
+            without_payload: count("lacks_payload"),
+        }
+    }
+
+    pub(crate) fn includes(message: &Row) -> bool {
+        message.get("lacks_id") || message.get("lacks_payload")
+    }
+
+    pub(crate) fn total(self) -> i64 {
+        self.without_id + self.without_payload
+    }
+
+    pub(crate) fn explanation(self) -> Option<String> {
+        let reasons = [
+            (
+                self.without_id,
+                "without a usable id, which would run out of order, and again after a resend. \
+                 Ask the producer to resend with ids before you skip.",
+            ),
+            (
+                self.without_payload,
+                "stored without a payload: a worker would get a tombstone, and the real resend would be dropped \
+                 as a duplicate. Ask the producer to resend, and do not skip.",
+            ),
+        ];
+        let reasons = reasons.into_iter().filter(|(number, _)| *number > 0);
+        reasons
+            .map(|(number, reason)| {
+                format!(
+                    "Bulk retries leave out {} {reason}",
+                    plural(number, "message")
+                )
+            })
+            .reduce(|one, other| format!("{one} {other}"))
+    }
+}
