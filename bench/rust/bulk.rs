@@ -8,7 +8,7 @@ use sequential_inbox_client::{Inbox, Message, Permanent};
 use sqlx::{PgConnection, PgPool};
 use tokio_util::sync::CancellationToken;
 
-use super::{CONCURRENCY, POLL_SIZE, bulk_handler::reserve_all, main, read, receive};
+use super::{CONCURRENCY, POLL_SIZE, bulk_handler::reserve_all, conditions, main, read, receive};
 use crate::{by_hand, connect, fail_sometimes, with_workers};
 
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
@@ -29,6 +29,7 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
             .await
         }
         "by-hand" => by_hand::receive(POLL_SIZE, read, async |it| process(&pool, it).await).await,
+        "conditions" => conditions::receive(pool).await,
         _ => bail!("unknown variant: {variant}"),
     }
 }

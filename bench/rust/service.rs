@@ -20,6 +20,7 @@ mod simple_guide {
 mod bulk_guide {
     include!(concat!(env!("OUT_DIR"), "/rust-bulk/src/main.rs"));
     pub(crate) mod bulk;
+    mod conditions;
 }
 
 async fn connect() -> anyhow::Result<PgPool> {

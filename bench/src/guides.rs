@@ -10,11 +10,12 @@ use crate::{
     program::{
         Handler::{self, Bulk, Simple},
         Program::{self, ByHand, Failing, Node, Python, Rust, Serial},
+        build_packages,
     },
     server::Server,
     service::RATE,
     topic::Topic,
-    turn::{Stage, Turn},
+    turn::{Stage, Turn, p95_cell},
     workload::{EXTENSION, INBOX_SQL},
 };
 
@@ -55,8 +56,8 @@ const OTHERS: [(&str, Program, Inbox); 6] = [
     ("Python, extension", Python, Extension),
     ("Node, `inbox.sql`", Node, Sql),
     ("Node, extension", Node, Extension),
-    ("Rust, one in 100 fails, `inbox.sql`", Failing, Sql),
-    ("Rust, one in 100 fails, extension", Failing, Extension),
+    ("Rust, one in 100 fails, `inbox.sql`", Failing(100), Sql),
+    ("Rust, one in 100 fails, extension", Failing(100), Extension),
 ];
 
 type Case = (Program, Handler, Inbox);
@@ -103,7 +104,7 @@ impl Run<'_> {
             let mut topic = Topic::create(&self.stage.broker, 200)?;
             p95 = self.begin(case, &topic)?.p95(&mut topic)?;
         }
-        let cell = p95.map_or("falls behind".to_owned(), |it| format!("{it:.0} ms"));
+        let cell = p95_cell(p95);
         eprintln!("{case:?}: {cell}");
         Ok(cell)
     }
@@ -124,6 +125,7 @@ pub(crate) fn tables(server: &Server) -> anyhow::Result<String> {
     for (database, edition) in [Sql, Extension].map(Inbox::database_and_edition) {
         aged::create(server, database, edition)?;
     }
+    build_packages()?;
     let stage = Stage::new(server)?;
     let backlog = Topic::create(&stage.broker, BACKLOG)?;
     let mut run = Run {

@@ -3,6 +3,7 @@
 
 mod aged;
 mod aging;
+mod bulk;
 mod compare;
 mod document;
 mod growth;
@@ -67,10 +68,11 @@ const SEPARATE: [(&str, Benchmark); 4] = [
 ];
 
 /// These share a server, so that the inbox is aged once. The last one changes its runs.
-const AGED: [(&str, Benchmark); 5] = [
+const AGED: [(&str, Benchmark); 6] = [
     ("upgrade", aged::upgrade),
     ("aged", aged::lookups),
     ("guides", guides::tables),
+    ("guides/bulk", bulk::table),
     ("kafka", kafka::tables),
     ("sustained", sustained::table),
 ];
@@ -96,7 +98,10 @@ fn main() -> anyhow::Result<()> {
         "choose from: {}",
         names.join(", ")
     );
-    let is_chosen = |(name, _): &&(&str, Benchmark)| chosen.is_empty() || chosen.contains(name);
+    let is_chosen = |(name, _): &&(&str, Benchmark)| {
+        let whole = name.split_once('/').map_or(*name, |it| it.0);
+        chosen.is_empty() || chosen.contains(name) || chosen.contains(&whole)
+    };
     let measure = |server: &Server, (name, run): &(&'static str, Benchmark)| {
         let figures = run(server).context(*name)?;
         print!("{figures}");

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::{
     aged,
-    program::{Handler, Program},
+    program::{Handler, Program, build_packages},
     server::Server,
     topic::Topic,
     turn::Stage,
@@ -15,6 +15,7 @@ const DATABASE: &str = "memory";
 
 pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
     aged::create(server, DATABASE, INBOX_SQL)?;
+    build_packages()?;
     let stage = Stage::new(server)?;
     let small = Topic::create(&stage.broker, 100_000)?;
     let large = Topic::create(&stage.broker, 1_000_000)?;

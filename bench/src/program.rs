@@ -17,8 +17,12 @@ pub(crate) enum Program {
     Node,
     /// Rust with a hand-written inbox.
     ByHand,
-    /// Rust, and one message in 100 fails once.
-    Failing,
+    /// Rust, and one message in so many fails once.
+    Failing(u32),
+    /// The same, and the bulk handler names that message.
+    Hinting(u32),
+    /// Rust's bulk handler with release conditions.
+    Conditions,
     /// Rust with a concurrency of 1.
     Serial,
 }
@@ -63,7 +67,17 @@ impl Program {
         match self {
             Self::Rust => command.arg(rust).arg(handler.name()),
             Self::ByHand => command.arg(rust).args([handler.name(), "by-hand"]),
-            Self::Failing => command.arg(rust).args([handler.name(), "failing"]),
+            Self::Failing(one_in) => {
+                command
+                    .arg(rust)
+                    .args([handler.name(), "failing", &one_in.to_string()])
+            }
+            Self::Hinting(one_in) => {
+                command
+                    .arg(rust)
+                    .args([handler.name(), "hinting", &one_in.to_string()])
+            }
+            Self::Conditions => command.arg(rust).args([handler.name(), "conditions"]),
             Self::Serial => command.arg(rust).args([handler.name(), "serial"]),
             Self::Python => {
                 let guide = copy_guide("python", handler, &examples.join("python"))?;

@@ -21,14 +21,17 @@ use crate::{
 
 const PARTITIONS: i32 = 12;
 const KEYS: usize = 10_000;
+/// With release conditions, the messages of an order are so many records apart.
+const OPEN_ORDERS: usize = 1000;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) struct Topic {
     pub(crate) brokers: String,
     pub(crate) name: String,
+    pub(crate) has_late_records: bool,
     producer: ThreadedProducer<DefaultProducerContext>,
     /// How many records each key has.
-    counts: Vec<u32>,
+    counts: Vec<usize>,
 }
 
 impl Topic {
@@ -51,10 +54,46 @@ impl Topic {
         let mut topic = Self {
             brokers,
             name,
+            has_late_records: false,
             producer,
             counts: vec![0; KEYS],
         };
         (0..records).try_for_each(|_| topic.send(SystemTime::now()))?;
+        topic.producer.flush(PATIENCE)?;
+        Ok(topic)
+    }
+
+    /// Creates a topic with three messages for each order. So many percent of them come after their successor's
+    /// turn, and as many are resent.
+    pub(crate) fn of_orders(broker: &Kafka, messages: usize, percent: u8) -> anyhow::Result<Self> {
+        let is_chosen = || fastrand::u8(..100) < percent;
+        let mut keys = vec![String::new(); OPEN_ORDERS];
+        let mut records = Vec::new();
+        for number in 0..messages {
+            let (key, place) = (
+                &mut keys[number % OPEN_ORDERS],
+                number / OPEN_ORDERS % 3 + 1,
+            );
+            if place == 1 {
+                *key = new_id();
+            }
+            let id = message_id(place, SystemTime::now())?;
+            let turn = number + if is_chosen() { OPEN_ORDERS * 3 / 2 } else { 0 };
+            if is_chosen() {
+                records.push((
+                    turn + fastrand::usize(..3 * OPEN_ORDERS),
+                    key.clone(),
+                    id.clone(),
+                ));
+            }
+            records.push((turn, key.clone(), id));
+        }
+        records.sort_by_key(|(turn, ..)| *turn);
+        let mut topic = Self::create(broker, 0)?;
+        topic.has_late_records = percent > 0;
+        records
+            .iter()
+            .try_for_each(|(_, key, id)| topic.produce(key, id))?;
         topic.producer.flush(PATIENCE)?;
         Ok(topic)
     }
@@ -74,20 +113,30 @@ impl Topic {
         Ok(())
     }
 
-    /// The handler saves the id, which is `RANDOM/PLACE/TIME`: the place within the key from 1, and seconds since 1970.
     fn send(&mut self, time: SystemTime) -> anyhow::Result<()> {
         let key = fastrand::usize(..KEYS);
         self.counts[key] += 1;
-        let time = time.duration_since(UNIX_EPOCH)?.as_secs_f64();
-        let id = format!("{:016x}/{}/{time:.4}", fastrand::u64(..), self.counts[key]);
+        self.produce(
+            &format!("order-{key}"),
+            &message_id(self.counts[key], time)?,
+        )
+    }
+
+    fn produce(&self, key: &str, id: &str) -> anyhow::Result<()> {
         let headers = OwnedHeaders::new().insert(Header {
             key: "id",
-            value: Some(&id),
+            value: Some(id),
         });
         let item = format!(r#"{{"sku": {}}}"#, fastrand::usize(..PRODUCTS));
-        let (key, payload) = (format!("order-{key}"), format!("{item:PAYLOAD_BYTES$}"));
-        let record = BaseRecord::to(&self.name).key(&key).payload(&payload);
+        let payload = format!("{item:PAYLOAD_BYTES$}");
+        let record = BaseRecord::to(&self.name).key(key).payload(&payload);
         let sent = self.producer.send(record.headers(headers));
         Ok(sent.map_err(|(error, _)| error)?)
     }
+}
+
+/// The handler saves the id, which is `RANDOM/PLACE/TIME`: the place within the key from 1, and seconds since 1970.
+fn message_id(place: usize, time: SystemTime) -> anyhow::Result<String> {
+    let time = time.duration_since(UNIX_EPOCH)?.as_secs_f64();
+    Ok(format!("{:016x}/{place}/{time:.4}", fastrand::u64(..)))
 }

@@ -11,7 +11,7 @@ use throwaway_broker::kafka::{Kafka, SMALL_JVM};
 use crate::{
     aged,
     link::Link,
-    program::{self, Handler, Program, Running},
+    program::{Handler, Program, Running},
     server::{Server, Session},
     service::RATE,
     topic::{PATIENCE, Topic},
@@ -48,7 +48,6 @@ pub(crate) struct Stage<'a> {
 
 impl<'a> Stage<'a> {
     pub(crate) fn new(server: &'a Server) -> anyhow::Result<Self> {
-        program::build_packages()?;
         Ok(Self {
             server,
             link: Link::to(server.cluster.port())?,
@@ -80,7 +79,8 @@ impl<'a> Stage<'a> {
         Ok(Turn {
             session,
             service,
-            should_fail: program == Program::Failing,
+            should_fail: matches!(program, Program::Failing(_) | Program::Hinting(_)),
+            should_wait: topic.has_late_records,
             is_quick: self.server.is_quick,
         })
     }
@@ -91,6 +91,7 @@ pub(crate) struct Turn {
     session: Session,
     service: Running,
     should_fail: bool,
+    should_wait: bool,
     is_quick: bool,
 }
 
@@ -135,8 +136,9 @@ impl Turn {
         wait_until(|| Ok(session.number(END_OTHER_SESSIONS)? == 0))?;
         ensure!(session.number(MISPLACED)? == 0, "an effect is misplaced");
         let stored = session.number("SELECT count(*) FROM sequenced_message")?;
+        let failed = session.number("SELECT count(last_error) FROM sequenced_message")?;
         ensure!(
-            stored == 0 || self.should_fail,
+            stored == 0 || self.should_fail || self.should_wait && failed == 0,
             "a healthy message has failed"
         );
         Ok(())
@@ -154,6 +156,10 @@ impl Turn {
         let row = runtime.block_on(client.query_one(&sql, &[&begin, &(begin + length)]))?;
         Ok(row.get(0))
     }
+}
+
+pub(crate) fn p95_cell(p95: Option<f64>) -> String {
+    p95.map_or("falls behind".to_owned(), |it| format!("{it:.0} ms"))
 }
 
 fn wait_until(mut is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
