@@ -10,8 +10,9 @@ use std::{
 };
 
 /// The Rust blocks of each page become one file.
-const PROGRAMS: [(&str, &str); 2] = [
+const PROGRAMS: [(&str, &str); 3] = [
     ("readme.rs", include_str!("../../../README.md")),
+    ("conditions.rs", include_str!("../../../docs/sequences.md")),
     ("front_page.rs", include_str!("../../../client/README.md")),
 ];
 
