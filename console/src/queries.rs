@@ -12,8 +12,8 @@ macro_rules! status {
 /// Whether the row `m` has failed because it crashed a process: a lease expired that it had alone.
 macro_rules! is_poison {
     () => {
-        "m.id IN (SELECT p.id FROM sequenced_message p
-            WHERE p.state = 'FAILED' AND p.leased_alone AND p.leased_until IS NULL)"
+        "(m.state = 'FAILED'
+            AND (SELECT p.leased_alone AND p.leased_until IS NULL FROM sequenced_message p WHERE p.id = m.id))"
     };
 }
 
@@ -277,7 +277,7 @@ pub(crate) const NO_HOUSEKEEPING: &str = "
     WHERE last_housekeeping_at IS NULL OR last_housekeeping_at < now() - interval '15 minutes'";
 
 /// The contexts with waiting messages, as `c`. The `cause` is `gap`, `failure`, `missing` for a
-/// predecessor that has not arrived, `claimed` for one that was only claimed, or NULL if the messages are only a backlog.
+/// predecessor that has not arrived, `claimed` for one that was only claimed, or NULL for a mere backlog.
 #[rustfmt::skip]
 macro_rules! waiting_contexts {
     () => { concat!("
@@ -665,7 +665,8 @@ pub(crate) const CLAIMED: &str = "
             WHEN c.processed_at IS NULL AND (c.kind = 'consumer' OR c.sequence_instance_id IS NOT NULL) THEN 'claimed'
             WHEN c.attributes @> '{\"inbox_skipped\": true}' OR EXISTS (
                 SELECT FROM sequenced_message k
-                WHERE k.message_type = c.id1 AND k.idempotence_id = c.id2 AND k.state = 'SKIPPED') THEN 'skipped'
+                WHERE k.message_type = c.id1 AND k.idempotence_id = c.id2 AND (k.state = 'SKIPPED') IS TRUE
+                OFFSET 0) THEN 'skipped'
             ELSE 'processed'
         END AS status,
         0 AS attempts, NULL AS error, false AS rejected, NULL::text[] AS waits_for,
@@ -675,7 +676,7 @@ pub(crate) const CLAIMED: &str = "
         '{}'::text[] AS claimed_predecessors
     FROM claim c LEFT JOIN sequence_instance i ON i.id = c.sequence_instance_id
     WHERE NOT EXISTS (
-        SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2)";
+        SELECT FROM inbox_messages m WHERE m.message_type = c.id1 AND m.idempotence_id = c.id2 OFFSET 0)";
 
 /// Every name under which a message can have a claim.
 pub(crate) const NAMES: &str = "

@@ -95,7 +95,6 @@ fn assert_constant(kinds: &[&str], count: usize, lists: &[&str]) {
     });
     assert!(few.iter().sum::<i64>() > 0);
     let counts = paths.iter().zip(few.into_iter().zip(many));
-    eprintln!("DEBUG {:?}", Vec::from_iter(counts.clone()));
     // A row can move to another block, but no index gets another level at these sizes.
     let grown = Vec::from_iter(counts.filter(|(_, (few, many))| *many > few + 10));
     assert_eq!(grown, []);
@@ -152,6 +151,5 @@ fn a_search_for_a_text_is_bounded_and_says_so() {
     assert_says(get("/contexts?search=ORDER-25001-A"), "order-25001-a");
     assert_eq!(get("/contexts?search=order-1-a").0, 303);
     let beyond = blocks(&database, &mistyped)[0];
-    eprintln!("DEBUG {at_the_limit} {beyond}");
     assert!(beyond < at_the_limit * 11 / 10, "{at_the_limit}, {beyond}");
 }

@@ -92,8 +92,8 @@ fn long_errors_are_shortened() {
 fn too_many_failures_are_not_grouped_by_error() {
     let database = Database::on(cluster());
     database.execute(
-        "INSERT INTO sequenced_message (message_type, idempotence_id, state, attempts, last_error)
-         SELECT 'mail', n, 'FAILED', 1, CASE n WHEN 0 THEN 'bounced' ELSE 'timeout' END
+        "INSERT INTO sequenced_message (message_type, idempotence_id, state, attempts, last_error, payload)
+         SELECT 'mail', n, 'FAILED', 1, CASE n WHEN 0 THEN 'bounced' ELSE 'timeout' END, ''
          FROM generate_series(0, 100000) AS n;
          ANALYZE sequenced_message",
     );

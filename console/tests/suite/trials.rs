@@ -216,7 +216,7 @@ fn a_plain_message_is_followed_through_a_pause_and_into_a_new_record() {
     );
     database.execute(
         "SELECT inbox_resume('mail');
-         SELECT inbox_claim('mail', n::text), inbox_fail('mail', n::text, error => 'bounced')
+         SELECT inbox_claim('mail', n::text), inbox_fail('mail', n::text, error => 'bounced', payload => '')
          FROM generate_series(1, 10) AS n",
     );
     assert_eq!(
