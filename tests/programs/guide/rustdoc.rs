@@ -1,6 +1,11 @@
 //! Runs the programs of the crate's documentation and of `docs/sequences.md`, on an inbox that is installed as
 //! the README says.
 
+#![allow(
+    unused_qualifications,
+    reason = "the programs lack this file's imports"
+)]
+
 use std::process::Command;
 
 use inbox_test_support::{Database, cluster, wait_for};
@@ -64,10 +69,6 @@ fn the_consumer_books_a_message_once() -> anyhow::Result<()> {
 }
 
 #[test]
-#[allow(
-    unused_qualifications,
-    reason = "the programs lack this file's imports"
-)]
 fn the_programs_of_the_module_inbox_find_the_same_inbox() -> Result<(), Box<dyn std::error::Error>>
 {
     let install = include!(concat!(env!("OUT_DIR"), "/install.rs"));
