@@ -11,19 +11,20 @@ use axum::{
 use httpdate::fmt_http_date;
 use maud::{Markup, html};
 use serde::Deserialize;
-use tokio_postgres::Row;
+use tokio_postgres::{Error, Row};
 
 use crate::{
     actions::{CLOSE, FORCE_IN_ORDER, RETRY, SKIP_GAP, act, missing_positions},
     buttons::{Failed, labelled},
-    database::{Console, Filter, PAGE, pattern},
+    database::{Console, Filter, PAGE, Session, pattern},
     layout::{
         Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
     },
+    left_out::LeftOut,
     links::link,
     pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
-    queries::{CONTEXT, EXACT, FOUND, QUEUE, TYPES},
+    queries::{CONTEXT, EXACT, FOUND, QUEUE, SEARCHED, TYPES, UNSEARCHED},
     table::message_table,
     trials::{Report, Trials, Verdict, last_failure},
 };
@@ -58,13 +59,56 @@ pub(crate) struct Search {
     skip: i64,
 }
 
+/// The ids up to which a search leaves out contexts and stored messages. With 0, it reads all.
+#[derive(Default)]
+struct Unsearched {
+    contexts: i64,
+    messages: i64,
+}
+
+impl Unsearched {
+    async fn read(session: &Session, filter: &Filter) -> Result<Self, Error> {
+        if filter.exact {
+            return Ok(Self::default());
+        }
+        let rows = session.query(UNSEARCHED, &[&SEARCHED]).await?;
+        Ok(rows.first().map_or_else(Self::default, |row| Self {
+            contexts: row.get(0),
+            messages: row.get(1),
+        }))
+    }
+
+    fn render(&self, search: &str) -> Markup {
+        let all = Filter {
+            search: search.to_owned(),
+            ..Filter::default()
+        };
+        html! {
+            @if self.contexts > 0 {
+                p {
+                    strong { "Only the newest " (grouped(SEARCHED)) " contexts were searched for similar ids." }
+                    " To find an older one, enter its exact id."
+                }
+            }
+            @if self.messages > 0 {
+                p {
+                    strong { "Only the newest " (grouped(SEARCHED)) " stored messages were searched for this text." }
+                    " " a href=(link(&all)) { "Search all stored messages" } ", which takes longer."
+                }
+            }
+        }
+    }
+}
+
 /// Says what it means that no context or message has exactly the id that was searched for.
-fn no_exact_match(has_similar: bool) -> Markup {
+fn no_exact_match(search: &str, has_similar: bool, unsearched: &Unsearched) -> Markup {
     html! {
         p.answer {
             @if has_similar { "No exact match. These results contain the text, apart from case and punctuation." }
+            @else if unsearched.messages > 0 { "No exact match." }
             @else { "Nothing with this context or id is stuck." }
         }
+        (unsearched.render(search))
         p {
             "A context may have been processed and still not be found: with arrival ordering, finished contexts "
             "leave no record. To check a message, search for its whole id, which is kept for the retention."
@@ -89,11 +133,17 @@ pub(crate) async fn search(
     };
     let filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
+    let unsearched = Unsearched::read(&session, &filter).await?;
     let contexts = match filter.exact {
         true => session.contexts(EXACT, &[&search, &skip]).await?,
-        false => session.contexts(FOUND, &[&pattern(search), &skip]).await?,
+        false => {
+            let Unsearched { contexts, messages } = &unsearched;
+            session
+                .contexts(FOUND, &[&pattern(search), &skip, contexts, messages])
+                .await?
+        }
     };
-    let (mut messages, more) = session.page(&filter, "").await?;
+    let (mut messages, more) = session.page_above(unsearched.messages, &filter, "").await?;
     // The page of a context lacks the messages that are stored outside of it, such as those without an id.
     let is_only = filter.exact && messages.is_empty() && skip == 0;
     let ids = [
@@ -113,7 +163,7 @@ pub(crate) async fn search(
     let shown = &contexts[..contexts.len().min(PAGE)];
     let content = html! {
         h1 { "Search for “" bdi { (search) } "”" }
-        @if !filter.exact { (no_exact_match(!contexts.is_empty() || !messages.is_empty())) }
+        @if !filter.exact { (no_exact_match(search, !contexts.is_empty() || !messages.is_empty(), &unsearched)) }
         @if !shown.is_empty() {
             h2 { "Contexts" }
             (context_table(shown))
@@ -136,8 +186,15 @@ pub(crate) async fn search(
 }
 
 /// The buttons of a context, the safest first. Each one is only there if it has an effect.
-fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdict>) -> Markup {
+fn repairs(
+    context: &Row,
+    types: &[Row],
+    messages: &[Row],
+    left_out: LeftOut,
+    verdict: Option<Verdict>,
+) -> Markup {
     let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
+    let failed = failed - left_out.total();
     let target = context.get("target");
     let can_retry =
         |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
@@ -145,7 +202,7 @@ fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdi
     let is_open = context.get::<_, &str>("state") == "OPEN";
     let lacks_predecessor = types
         .iter()
-        .any(|row| row.get::<_, &str>("status") == "missing")
+        .any(|row| ["missing", "only-claimed"].contains(&row.get("status")))
         || messages.iter().any(|row| row.get("rejected"));
     let close = match waiting {
         0 => CLOSE.button.to_owned(),
@@ -159,10 +216,11 @@ fn repairs(context: &Row, types: &[Row], messages: &[Row], verdict: Option<Verdi
             @if let Some(positions) = missing_positions(context).filter(|_| is_open) {
                 (labelled(&SKIP_GAP, &SKIP_GAP.applied_to(&positions), target, ""))
             }
-            @if lacks_predecessor {
+            @if lacks_predecessor && waiting + failed > 0 {
                 (labelled(&FORCE_IN_ORDER, &FORCE_IN_ORDER.applied_to(&plural(waiting + failed, "message")), "all", ""))
             }
             @if is_open { (labelled(&CLOSE, &close, target, "")) }
+            @if let Some(text) = left_out.explanation() { span.facts { (text) } }
         }
     }
 }
@@ -194,6 +252,7 @@ pub(crate) async fn context(
     let types = session.query(TYPES, &[&sequence, &id, &waits_for]).await?;
     let queue = session.query(QUEUE, &[&id]).await?;
     let (messages, more) = session.page(&filter, "").await?;
+    let left_out = LeftOut::among(&session.targets(&filter, &["dead"], "", false).await?);
     let processed = session.processed_in(id).await?;
     let results = trials.results(&session).await?;
     let trial = results.about(&filter, last_failure(&messages));
@@ -209,7 +268,7 @@ pub(crate) async fn context(
         } @else {
             div { (order(&types)) }
         }
-        @if session.may_act { (repairs(context, &types, &messages, trial.as_ref().map(Report::verdict))) }
+        @if session.may_act { (repairs(context, &types, &messages, left_out, trial.as_ref().map(Report::verdict))) }
         @if let Some(trial) = &trial { (trial.render()) }
         @if !messages.is_empty() {
             h2 { "Unprocessed messages" small { " " (grouped(unprocessed)) } }

@@ -58,8 +58,20 @@ export interface Job {
   runsAlone: "suspect" | "failed" | undefined;
   /** A list for a bulk handler ends after this job, because a longer one has failed. */
   endsPart?: boolean;
+  /** How often its lists were split only at the message that the handler has named. */
+  hints?: number;
+  /** The search of the last list that has failed with this job. */
+  search?: Search;
   /** An outage has failed a list with this job. */
   hasMetOutage?: boolean;
+}
+
+/** What the jobs of one failed list share. */
+interface Search {
+  /** The SQLSTATE or the error's name. */
+  readonly reason: string;
+  /** How many of its jobs have not succeeded yet. */
+  left: number;
 }
 
 export function jobOf(delivery: Delivery, isPolled: boolean): Job {

@@ -2,14 +2,16 @@
 
 import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
-import { nextList, splitAfterFailure, splitAfterOutage } from "./bulk.js";
-import { decisionOf, isInterruption, kindOf, mayBeInvalid, Postpone } from "./errors.js";
+import { nextList } from "./bulk.js";
+import { decisionOf, Postpone } from "./decisions.js";
+import { isInterruption, kindOf, mayBeInvalid } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";
 import { logFailure, warnOnce } from "./log.js";
 import { payloadBytes, type Job } from "./message.js";
 import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
+import { splitAfterFailure, splitAfterOutage } from "./search.js";
 import { Span } from "./telemetry.js";
 import { nextTurn, now } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
@@ -92,7 +94,9 @@ export class Processor {
     if (first === undefined) return [];
     if (this.#settings.isBulk) {
       const list = nextList(jobs, this.size);
-      return list.length > 1 ? this.#processList(list, connected) : [await this.process(first, connected)];
+      const outcomes = list.length > 1 ? await this.#processList(list, connected) : [await this.process(first, connected)];
+      this.#warnOfFruitlessSearch(jobs, outcomes);
+      return outcomes;
     }
     const batch = nextBatch(jobs, this.size);
     if (batch.length >= MIN_BATCH) return this.#processBatch(batch, connected);
@@ -139,7 +143,7 @@ export class Processor {
   /** Never records a failure, because a neighbour or the batch's short lock timeout may have caused it (W35). */
   async #processBatch(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const start = now();
-    const { epoch } = this.#size;
+    const { generation } = this.#size;
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
@@ -157,7 +161,7 @@ export class Processor {
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
       }, BATCH_LIMITS);
-      this.#size.afterBatch(epoch, now() - start, jobs.length);
+      this.#size.afterBatch(generation, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
         (spans.get(job) ?? this.#newSpan(job)).end(outcome);
@@ -166,7 +170,7 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
-      this.#size.afterFailedBatch(epoch, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
+      this.#size.afterFailedBatch(generation, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.#size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
       for (const job of running ? [running] : jobs) job.runsAlone = "failed";
@@ -192,8 +196,18 @@ export class Processor {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
-      else splitAfterFailure(jobs);
+      else splitAfterFailure(jobs, error);
       return [];
+    }
+  }
+
+  /** Nothing else would tell of a handler that cannot cope with a list, such as an upsert that names a key twice. */
+  #warnOfFruitlessSearch(jobs: Job[], outcomes: Outcome[]): void {
+    for (const [index, outcome] of outcomes.entries()) {
+      const search = jobs[index]?.search;
+      if (search && (outcome === "processed" || outcome === "not_taken") && --search.left === 0) {
+        warnOnce(this.#settings, `lists fail although each of their messages succeeds: ${search.reason}`);
+      }
     }
   }
 
