@@ -167,7 +167,6 @@ fn no_routine_call_grows_with_the_finished_contexts() {
         for (kinds, may_grow) in MAY_GROW {
             let after = grow(&mut session, kinds, 9 * SMALL);
             for (call, (before, after)) in CALLS.iter().zip(before.iter().zip(&after)) {
-                eprintln!("{kinds:?} {before} {after} {call}");
                 // The margin is for deeper indexes.
                 if *after > before + before / 3 + 10 && !may_grow.contains(call) {
                     grown.push(format!(
