@@ -52,14 +52,13 @@ sql_and_manual() {
     run "format" scripts/lint.sh format
     run "make inbox.sql has nothing to do" diff <(scripts/assemble.sh sql/standalone/installer.sql) client/inbox.sql
     run "released scripts and symbols" scripts/check/released.sh
-    suite "SQL tests" scripts/regress.sh regress
+    suite "SQL tests" scripts/regress.sh regress --skip=plans
     suite "isolation tests" scripts/regress.sh isolation
-    INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress
+    INBOX_SQL=client/inbox.sql suite "SQL tests of inbox.sql" scripts/regress.sh regress --skip=plans
     INBOX_SQL=client/inbox.sql suite "isolation tests of inbox.sql" scripts/regress.sh isolation
     run "SQL in the documentation" scripts/check/docs-sql.sh
     INBOX_SQL=client/inbox.sql run "SQL in the documentation, with inbox.sql" scripts/check/docs-sql.sh
     run "reference and metrics" scripts/check/docs-reference.sh
-    run "links" scripts/check/docs-links.sh
 }
 
 fast_tests() { suite "Rust tests" cargo_test "${core_crates[@]}" -- --skip slow:: --skip tools::; }
@@ -73,6 +72,12 @@ first_tier() {
 }
 
 # The second tier
+
+plans_and_links() {
+    suite "query plans" scripts/regress.sh regress plans
+    INBOX_SQL=client/inbox.sql suite "query plans of inbox.sql" scripts/regress.sh regress plans
+    run "links" scripts/check/docs-links.sh
+}
 
 # The rules must hold without the ordinary path of sql/protocol/ordinary.sql.
 general_path() {
@@ -105,6 +110,7 @@ checks_with_tools() {
 
 slow_inbox() {
     checks_with_tools
+    plans_and_links
     general_path
     suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools::
 }
@@ -150,6 +156,7 @@ conformance_without_tools() { suite "conformance of the Rust client" conformance
 check_inbox() {
     together release_extension compile_core
     together sql_and_manual tests_without_tools conformance_without_tools
+    plans_and_links
     general_path
     suite "recovery and batch sizes" conformance needs_cpu:: --skip tools::
 }

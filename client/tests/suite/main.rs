@@ -4,12 +4,8 @@
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
-#[allow(deprecated)]
-mod begin;
 mod bulk;
 mod calls;
-#[allow(deprecated)]
-mod commit;
 mod concurrency;
 mod consumer;
 mod drivers;
@@ -18,8 +14,6 @@ mod ended;
 mod examples;
 mod failures;
 mod key;
-#[allow(deprecated)]
-mod legacy;
 mod proxy;
 #[allow(deprecated)]
 mod round_trips;
@@ -31,5 +25,11 @@ mod tenant;
 mod workers;
 
 mod slow {
+    #[allow(deprecated)]
+    mod begin;
+    #[allow(deprecated)]
+    mod commit;
     mod interruptions;
+    #[allow(deprecated)]
+    mod legacy;
 }

@@ -72,11 +72,11 @@ use conformance;
 
 conformance! {
     rust_sqlx: RustSqlx, with_the_extension then with_inbox_sql => calls, workers, processes;
-    rust_tokio_postgres: RustTokioPostgres, with_inbox_sql then with_the_extension => calls, workers, processes;
 }
 
 mod slow {
     conformance! {
+        rust_tokio_postgres: RustTokioPostgres, with_inbox_sql then with_the_extension => calls, workers, processes;
         rust_or_yours: RustOrYours, with_inbox_sql then with_the_extension => calls, workers, processes;
     }
 }

@@ -46,11 +46,14 @@ SELECT id, inbox_claim('packer', id) FROM unnest('{plain,annotated,released,fail
 SELECT count(*) < 20 AS has_room, sum(claims) > 15 AS is_packed, bool_or(sources IS NOT NULL) AS is_merged FROM inbox_claim_run;
 SELECT * FROM inbox_check();
 
--- A transaction can give back more claims than the server can store locks.
+-- Claims that are given back share 256 locks, so a transaction cannot fill the server's lock table.
 INSERT INTO inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages) VALUES (18, 'READY', 0, now(), now(), 20000, 70);
 UPDATE inbox_claim_ring SET runs = _inbox_ready_runs();
 SELECT _inbox_write_pages(18, 70, ARRAY(SELECT _inbox_hash(salt, 'many', n::text) FROM inbox_claim_ring, generate_series(1, 20000) AS n));
-SELECT count(*) FROM generate_series(1, 20000) AS n WHERE inbox_release('many', n::text);
+BEGIN;
+SELECT count(*) FROM generate_series(1, 600) AS n WHERE inbox_release('many', n::text);
+SELECT count(*) BETWEEN 1 AND 300 FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'advisory';
+COMMIT;
 
 -- A subscriber of a publication without these tables would lose claims.
 SET client_min_messages = error;

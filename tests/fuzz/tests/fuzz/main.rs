@@ -51,18 +51,3 @@ fn compare_editions(seeds: Range<u64>) {
     assert!(violations.is_empty(), "{violations}");
     assert!(summary.compiled_percent() > 50, "{summary:?}");
 }
-
-#[test]
-fn the_extension_keeps_its_guarantees() {
-    check_the_extension(1..51, 7);
-}
-
-#[test]
-fn inbox_sql_keeps_its_guarantees() {
-    check_inbox_sql(1..51);
-}
-
-#[test]
-fn both_editions_treat_ordinary_traffic_alike() {
-    compare_editions(1..11);
-}

@@ -1,4 +1,4 @@
-//! More seeds, and the tests of the fuzzer itself.
+//! The runs with fixed seeds, and the tests of the fuzzer itself.
 
 use std::{collections::BTreeSet, fs};
 
@@ -24,17 +24,17 @@ fn released(version: &str) -> tempfile::TempPath {
 
 #[test]
 fn the_extension_keeps_its_guarantees() {
-    check_the_extension(51..201, 23);
+    check_the_extension(1..201, 30);
 }
 
 #[test]
 fn inbox_sql_keeps_its_guarantees() {
-    check_inbox_sql(51..201);
+    check_inbox_sql(1..201);
 }
 
 #[test]
 fn both_editions_treat_ordinary_traffic_alike() {
-    compare_editions(11..41);
+    compare_editions(1..41);
 }
 
 /// In this inbox, `inbox_take` sets no commit guard.
