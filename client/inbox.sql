@@ -2,7 +2,7 @@
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
--- docs/administration.md explains the rest.
+-- docs/installation.md explains the rest.
 DO $install$
 DECLARE
     target       text := quote_ident(
@@ -66,7 +66,7 @@ BEGIN
             DETAIL = 'Inboxes do not share their claims.',
             HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema, and run this file again. '
                 'Remove the new one, or calls without a schema may find it first: '
-                'see docs/administration.md#remove-an-inbox.';
+                'see docs/installation.md#remove-an-inbox.';
     END IF;
 
     PERFORM set_config('client_min_messages', 'warning', true);
@@ -1694,7 +1694,7 @@ BEGIN
             WHEN feature_not_supported OR internal_error THEN
                 RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
                     DETAIL = format('Removing them failed: %s.', SQLERRM),
-                    HINT = 'docs/administration.md#payloads says how to remove them.';
+                    HINT = 'docs/security.md#payloads says how to remove them.';
         END;
     END LOOP;
 END $$;
@@ -4204,7 +4204,8 @@ DECLARE
     expiry timestamptz;
 BEGIN
     IF instance.state <> 'OPEN' THEN
-        -- A pause can have moved the start of its retention into the future. See retention.sql.
+        -- A pause can have moved the start of its retention into the future. This does not read _inbox_retention,
+        -- because consumers would lack the grant for it after a plain restore of an older dump.
         expiry := greatest(@extschema@._inbox_instance_expiry(declared), instance.retain_until
             + (declared.retention - coalesce(instance.retained_for, declared.original_retention, declared.retention)));
         UPDATE @extschema@.sequence_instance i
@@ -10530,7 +10531,7 @@ BEGIN
             MESSAGE = format(
                 'the ordering of sequence "%s" cannot change while it has instances',
                 @extschema@._inbox_shorten(declared.name)),
-            HINT = 'Read docs/sequences.md#changing-the-ordering. Then retire it, and declare the same name again. '
+            HINT = 'Read docs/changing.md#change-the-ordering. Then retire it, and declare the same name again. '
                 'Under another name, redeliveries would run again.';
     END IF;
 
@@ -10782,7 +10783,7 @@ BEGIN
     IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
-            HINT = 'Those of a stream never expire. See docs/administration.md#retire-a-consumer.';
+            HINT = 'Those of a stream never expire. See docs/changing.md#retire-a-consumer.';
     END IF;
 
     PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);
@@ -12403,7 +12404,7 @@ BEGIN
     IF roles IS NOT NULL THEN
         RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
             DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
-            HINT = 'If that is not intended, revoke their privileges: see docs/administration.md#default-privileges.';
+            HINT = 'If that is not intended, revoke their privileges: see docs/security.md#default-privileges.';
     END IF;
 END $$;
 -- Applies the list of functions, and drops the internal functions of older versions that are not on it.

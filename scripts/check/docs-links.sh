@@ -47,15 +47,16 @@ done
 for link in docs/{failures.md#dead-letters,retention.md#{housekeeping,choose-a-retention},connections.md#the-brokers-timeouts}; do
     check_link "the alerts of 0.8.0" "$link" "${link%%#*}"
 done
-hints=$(grep -rh --after-context=2 --include='*.sql' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u) ||
+check_link "the alerts of 0.12.0" "#one-retention-for-all-streams" docs/administration.md
+hints=$(grep -rh --after-context=2 --include='*.sql*' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u) ||
     fail "no HINT has a link"
 for link in $hints; do
     check_link "a HINT in sql/" "$link" "${link%%#*}"
 done
 
 for page in docs/*.md; do
-    # The last three only lead those older links to their new places.
-    case $page in docs/SUMMARY.md | docs/connections.md | docs/retention.md | docs/security.md) continue ;; esac
+    # The last one only leads those older links to their new places.
+    case $page in docs/SUMMARY.md | docs/administration.md) continue ;; esac
     grep -qF "](${page#docs/})" docs/SUMMARY.md || complain "$page is not in docs/SUMMARY.md"
 done
 exit "$wrong"

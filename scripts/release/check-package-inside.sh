@@ -75,7 +75,7 @@ expect f postgres "SELECT inbox_claim('billing', 'evt-7')"
 expect t postgres "SELECT preloaded FROM inbox_settings"
 echo "created and used: $version"
 
-# restore VERSION FROM TO: copies a database of an older version through a dump, as docs/administration.md says.
+# restore VERSION FROM TO: copies a database of an older version through a dump, as docs/upgrading.md says.
 restore() {
     sql postgres "CREATE DATABASE $3"
     as_postgres pg_dump --host="$cluster" "$2" |

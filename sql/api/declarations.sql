@@ -31,7 +31,7 @@ BEGIN
             MESSAGE = format(
                 'the ordering of sequence "%s" cannot change while it has instances',
                 @extschema@._inbox_shorten(declared.name)),
-            HINT = 'Read docs/sequences.md#changing-the-ordering. Then retire it, and declare the same name again. '
+            HINT = 'Read docs/changing.md#change-the-ordering. Then retire it, and declare the same name again. '
                 'Under another name, redeliveries would run again.';
     END IF;
 
@@ -281,7 +281,7 @@ BEGIN
     IF EXISTS (SELECT FROM @extschema@.sequence_instance i WHERE i.name = sequence_name) THEN
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('sequence "%s" still has instances', @extschema@._inbox_shorten(sequence_name)),
-            HINT = 'Those of a stream never expire. See docs/administration.md#retire-a-consumer.';
+            HINT = 'Those of a stream never expire. See docs/changing.md#retire-a-consumer.';
     END IF;
 
     PERFORM @extschema@._inbox_remember_types(sequence_name, @extschema@._inbox_declaration(sequence_name), NULL);

@@ -159,6 +159,6 @@ BEGIN
     IF roles IS NOT NULL THEN
         RAISE WARNING 'default privileges give these roles access to the inbox: %', roles USING
             DETAIL = 'They may be able to read payloads, consume messages and claim message ids.',
-            HINT = 'If that is not intended, revoke their privileges: see docs/administration.md#default-privileges.';
+            HINT = 'If that is not intended, revoke their privileges: see docs/security.md#default-privileges.';
     END IF;
 END $$;

@@ -52,7 +52,7 @@ BEGIN
             WHEN feature_not_supported OR internal_error THEN
                 RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
                     DETAIL = format('Removing them failed: %s.', SQLERRM),
-                    HINT = 'docs/administration.md#payloads says how to remove them.';
+                    HINT = 'docs/security.md#payloads says how to remove them.';
         END;
     END LOOP;
 END $$;

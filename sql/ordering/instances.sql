@@ -172,7 +172,8 @@ DECLARE
     expiry timestamptz;
 BEGIN
     IF instance.state <> 'OPEN' THEN
-        -- A pause can have moved the start of its retention into the future. See retention.sql.
+        -- A pause can have moved the start of its retention into the future. This does not read _inbox_retention,
+        -- because consumers would lack the grant for it after a plain restore of an older dump.
         expiry := greatest(@extschema@._inbox_instance_expiry(declared), instance.retain_until
             + (declared.retention - coalesce(instance.retained_for, declared.original_retention, declared.retention)));
         UPDATE @extschema@.sequence_instance i

@@ -2,7 +2,7 @@
 --
 -- It installs the inbox without an extension and without superuser rights: into the current schema, or into the one
 -- that SET inbox_install.schema = 'inbox' names. Running a newer file upgrades an installation and keeps all data.
--- docs/administration.md explains the rest.
+-- docs/installation.md explains the rest.
 DO $install$
 DECLARE
     target       text := quote_ident(
@@ -66,7 +66,7 @@ BEGIN
             DETAIL = 'Inboxes do not share their claims.',
             HINT = 'To upgrade an inbox, name its schema with SET inbox_install.schema, and run this file again. '
                 'Remove the new one, or calls without a schema may find it first: '
-                'see docs/administration.md#remove-an-inbox.';
+                'see docs/installation.md#remove-an-inbox.';
     END IF;
 
     PERFORM set_config('client_min_messages', 'warning', true);

@@ -114,10 +114,10 @@ fn g4_g9_g11_g13_a_failover_loses_and_repeats_nothing() {
     });
 }
 
-/// Follows the steps in docs/administration.md.
+/// Follows the steps in docs/backups.md.
 #[test]
 fn g8_g13_logical_replication_moves_an_inbox() {
-    let page = include_str!("../../../docs/administration.md");
+    let page = include_str!("../../../docs/backups.md");
     let statements = |beginning: &str| -> String {
         let blocks = page
             .split("```sql\n")
@@ -344,10 +344,10 @@ fn g1_it_works_in_a_database_with_another_encoding() {
     }
 }
 
-/// Follows docs/administration.md.
+/// Follows docs/upgrading.md.
 #[test]
 fn g13_the_schema_can_be_renamed() {
-    let page = include_str!("../../../docs/administration.md");
+    let page = include_str!("../../../docs/upgrading.md");
     let rename = page
         .split("```text\n")
         .find(|block| block.starts_with("ALTER SCHEMA"))

@@ -106,7 +106,7 @@ fn g13_it_leaves_a_new_installation_alone() {
     wait_until_done(&mut session);
 }
 
-/// docs/administration.md advises this for a long restore.
+/// docs/backups.md advises this for a long restore.
 #[test]
 fn g13_it_can_be_turned_off_for_one_database() {
     let (_other, mut clock) = with_extension(shared());

@@ -1,4 +1,4 @@
-//! An upgrade of both ends of a logical replication, in the order of docs/administration.md (G13).
+//! An upgrade of both ends of a logical replication, in the order of docs/upgrading.md (G13).
 
 use inbox_test_support::{Database, filled::contents, inbox, releases::INBOX_SQL, wait_for};
 use throwaway_cluster::Cluster;
@@ -59,7 +59,7 @@ fn catch_up(publisher: &Database, subscriber: &Database) {
 
 fn upgrade_both(cluster: &Cluster, release: &Release) {
     let [publisher, subscriber] = [(); 2].map(|()| Database::after_on(cluster, &release.install));
-    let manual = include_str!("../../../../docs/administration.md");
+    let manual = include_str!("../../../../docs/backups.md");
     publisher.execute(recipe(manual, "CREATE PUBLICATION"));
     fill(&publisher);
 

@@ -190,10 +190,7 @@ fn g13_the_former_owner_dumps_a_moved_inbox_and_the_way_back_keeps_its_schema() 
         copy.name()
     ));
 
-    let back = recipe(
-        include_str!("../../../../docs/administration.md"),
-        "psql -1",
-    );
+    let back = recipe(include_str!("../../../../docs/upgrading.md"), "psql -1");
     project.run(&format!("cd '{}/..'; {back}", env!("CARGO_MANIFEST_DIR")));
     project.run("pg_dump -U app");
     let files =
@@ -285,7 +282,7 @@ fn g14_an_upgrade_names_all_roles_with_default_privileges() {
         warnings(
             &database,
             recipe(
-                include_str!("../../../../docs/administration.md"),
+                include_str!("../../../../docs/security.md"),
                 "SELECT format('REVOKE",
             ),
         );

@@ -14,7 +14,7 @@ fn the_documented_command_leaves_public_empty() {
     ));
     let project = Project::new(&database);
     project.write("client/inbox.sql", INBOX_SQL);
-    let command = recipe(include_str!("../../../../docs/administration.md"), "psql");
+    let command = recipe(include_str!("../../../../docs/installation.md"), "psql");
     for is_first in [true, false] {
         assert_eq!(project.run(&format!("PGUSER=app {command}")), "");
         assert_eq!(
@@ -51,7 +51,7 @@ fn removing_a_second_inbox_leaves_the_first_and_the_tables_of_users() {
     let before = lines(&database, objects);
 
     let remove = recipe(
-        include_str!("../../../../docs/administration.md"),
+        include_str!("../../../../docs/installation.md"),
         "DO $remove$",
     );
     database.execute(&format!("SET search_path = public; {INBOX_SQL}"));
@@ -94,7 +94,7 @@ fn g13_access_is_granted_after_the_schema_is_renamed() {
         let edition = edition.installation();
         let database = installed(edition);
         database.execute(recipe(
-            include_str!("../../../../docs/administration.md"),
+            include_str!("../../../../docs/upgrading.md"),
             "ALTER SCHEMA",
         ));
         database.execute(
@@ -112,6 +112,6 @@ fn the_documented_command_fails_if_the_installation_does() {
     let database = installed("CREATE VIEW inbox_consumers AS SELECT");
     let project = Project::new(&database);
     project.write("client/inbox.sql", INBOX_SQL);
-    let command = recipe(include_str!("../../../../docs/administration.md"), "psql");
+    let command = recipe(include_str!("../../../../docs/installation.md"), "psql");
     project.run(&format!("if {command} then exit 1; fi"));
 }

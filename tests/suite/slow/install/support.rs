@@ -161,10 +161,7 @@ pub(crate) fn warnings(database: &Database, sql: &str) -> Vec<String> {
 /// Dumps a database, and restores it as the manual says.
 pub(crate) fn restored(database: &Database, version: &str) -> Database {
     let copy = empty();
-    let restore = recipe(
-        include_str!("../../../../docs/administration.md"),
-        "pg_restore",
-    );
+    let restore = recipe(include_str!("../../../../docs/upgrading.md"), "pg_restore");
     let project = Project::new(database);
     project.run("pg_dump --format=custom --file=shop.dump");
     project.run(

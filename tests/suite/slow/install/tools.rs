@@ -135,7 +135,7 @@ fn sqlx_installs_the_inbox() {
     let project = Project::new(&database);
     project.write("sequential_inbox/client/inbox.sql", INBOX_SQL);
     project.write("shop/migrations/3_later.sql", "CREATE TABLE later ()");
-    let command = recipe(include_str!("../../../../docs/administration.md"), "echo");
+    let command = recipe(include_str!("../../../../docs/installation.md"), "echo");
     project.run(&format!("cd shop; {command}"));
     let options: PgConnectOptions = cluster().url_of(database.name()).parse().unwrap();
     Runtime::new().unwrap().block_on(async {

@@ -79,7 +79,7 @@ fn ids_stay_distinct_in_a_restored_and_in_a_moved_inbox() {
 /// A subscription copies rows, but no sequences.
 #[test]
 fn ids_stay_distinct_after_logical_replication() {
-    let page = manual("administration.md");
+    let page = manual("backups.md");
     let recipe = recipes(&page, "Set the identity columns").next().unwrap();
     for last in [6, 7] {
         in_both_editions(|edition| {

@@ -100,7 +100,7 @@ fn g13_a_table_that_gets_rows_after_it_was_packed_is_packed_again() {
 
 /// Replicates an empty inbox as the manual says. The subscription is named `s`.
 pub(super) fn publish(old: &Database, new: &Database) {
-    let page = include_str!("../../../../docs/administration.md");
+    let page = include_str!("../../../../docs/backups.md");
     let publication = page
         .split("```sql\n")
         .find(|block| block.starts_with("CREATE PUBLICATION"));
