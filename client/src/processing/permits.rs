@@ -1,7 +1,10 @@
 //! Shares a pool among the tasks and workers of its consumers, and keeps one connection free (W42). Without that
 //! connection, handlers that also use the pool would all wait for each other.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering::SeqCst},
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -16,6 +19,8 @@ pub(crate) struct Permits {
     all: Limit,
     /// Workers pass this first. It has one permit less, so that their long handlers cannot stop the broker's loop.
     of_workers: Limit,
+    /// Whether a holder of these permits has ever asked for those of another pool.
+    calls_other_pools: AtomicBool,
 }
 
 /// The right to hold one of the pool's connections.
@@ -64,10 +69,20 @@ impl Permits {
         HELD.scope(held, task)
     }
 
-    /// Returns whether the caller is the handler of such a task. Waiting for a second permit could then deadlock.
-    pub(crate) fn is_held_by_caller(self: &Arc<Self>) -> bool {
-        HELD.try_with(|held| held.iter().any(|it| Arc::ptr_eq(it, self)))
-            .unwrap_or(false)
+    /// Returns whether the caller can wait for a permit without a deadlock. The handler of such a task cannot if it
+    /// holds one itself, or if their holders may be waiting for its own pool.
+    pub(crate) fn admit_caller(self: &Arc<Self>) -> bool {
+        let admit_handler = |held: &Vec<Arc<Self>>| {
+            if held.iter().any(|it| Arc::ptr_eq(it, self)) {
+                return false;
+            }
+            // Each writes before it reads, so at least one of two pools that call each other notices.
+            for permits in held {
+                permits.calls_other_pools.store(true, SeqCst);
+            }
+            !self.calls_other_pools.load(SeqCst)
+        };
+        HELD.try_with(admit_handler).unwrap_or(true)
     }
 }
 

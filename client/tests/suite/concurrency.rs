@@ -97,21 +97,21 @@ async fn a_call_from_a_handler_waits_for_no_permit() {
     assert_eq!(outcomes, [Outcome::Processed]);
 }
 
+async fn forward(
+    _: &mut Transaction<'_>,
+    message: &Message<'_>,
+    (barrier, next): (Arc<Barrier>, Consumer<Pool>),
+) -> Result<()> {
+    barrier.wait().await;
+    let messages =
+        ["a", "b"].map(|it| Message::new("noted", format!("{}{it}", message.id), b"SELECT"));
+    ensure!(next.process_batch(&messages).await? == [Outcome::Processed; 2]);
+    Ok(())
+}
+
 /// The handlers on the second pool wait for each other. They then call back to the first, whose only permit is held.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_from_a_handler_keeps_its_concurrency_on_another_pool() {
-    type State = (Arc<Barrier>, Consumer<Pool>);
-    async fn forward(
-        _: &mut Transaction<'_>,
-        message: &Message<'_>,
-        (barrier, next): State,
-    ) -> Result<()> {
-        barrier.wait().await;
-        let messages =
-            ["a", "b"].map(|it| Message::new("noted", format!("{}{it}", message.id), b"SELECT"));
-        ensure!(next.process_batch(&messages).await? == [Outcome::Processed; 2]);
-        Ok(())
-    }
     let database = Inbox::with_stream();
     let (first, second) = (inbox(database.pool(2)), inbox(database.pool(3)));
     let inner = first.consumer("inner", run_payload, ()).concurrency(2);
@@ -124,6 +124,25 @@ async fn a_call_from_a_handler_keeps_its_concurrency_on_another_pool() {
         .timeout(Duration::from_secs(60));
     let outcomes = outer.process_batch(&stream(1, 1)).await.unwrap();
     assert_eq!(outcomes, [Outcome::Processed]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_that_hold_all_permits_can_call_each_others_pools() {
+    let (database, both) = (Inbox::with_stream(), Arc::new(Barrier::new(2)));
+    let pools = [inbox(database.pool(2)), inbox(database.pool(2))];
+    let call = async |from: usize, to: usize| {
+        let inner = pools[to].consumer("inner", run_payload, ()).concurrency(2);
+        let outer = pools[from]
+            .consumer("outer", forward, (Arc::clone(&both), inner))
+            .concurrency(2)
+            .timeout(Duration::from_secs(60));
+        let message = Message::new("noted", from.to_string(), b"");
+        assert_eq!(
+            outer.process_batch(&[message]).await.unwrap(),
+            [Outcome::Processed]
+        );
+    };
+    tokio::join!(call(0, 1), call(1, 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

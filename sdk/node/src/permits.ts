@@ -7,6 +7,8 @@ import { Semaphore } from "./semaphore.js";
 
 /** The permits of the handlers that have led to this call. A timer or a branch can inherit them, and outlive them. */
 const callers = new AsyncLocalStorage<{ semaphore: Semaphore; isHeld: boolean }[]>();
+/** The semaphores whose holders have ever asked for a permit of another pool. */
+const callOtherPools = new WeakSet<Semaphore>();
 
 /** The permits of one pool, as its tasks or its workers get them. */
 export class Permits {
@@ -41,9 +43,12 @@ export class Permits {
     return this.#shared.total;
   }
 
-  /** Whether the caller runs within a permit of this pool. If it waited for another one, it could wait for itself. */
-  get isHeld(): boolean {
-    return callers.getStore()?.some((it) => it.isHeld && it.semaphore === this.#shared) ?? false;
+  /** A handler must not wait for a permit if it holds one itself, or if their holders may be waiting for its own pool. */
+  admitCaller(): boolean {
+    const own = callers.getStore()?.filter((it) => it.isHeld).map((it) => it.semaphore) ?? [];
+    if (own.includes(this.#shared)) return false;
+    for (const semaphore of own) callOtherPools.add(semaphore);
+    return own.length === 0 || !callOtherPools.has(this.#shared);
   }
 
   /** Waits for one permit. Returns false if `stop` is aborted during the wait. */

@@ -82,6 +82,17 @@ test("a handler's call on another pool keeps its concurrency, and one back on it
   assert.deepEqual([await first.processBatch([{ id: 0 }]), other.peak, (await ledger()).length], [["processed"], 3, 3]);
 });
 
+test("handlers that hold all permits can call each other's pools", async (t) => {
+  const [left, right] = [watchedPool(t, 2).pool, watchedPool(t, 2).pool];
+  const options = { concurrency: 2, timeoutMs: 60_000 };
+  const call = (own: pg.Pool, other: pg.Pool, id: string): Promise<string[]> => new Consumer(own, "orders", async () => {
+    await pool.query(INSERT, ["started"]);
+    await until("count(*) >= 2 FROM ledger");
+    await new Consumer(other, "billing", book, options).processBatch([{ id }]);
+  }, options).processBatch([{ id }]);
+  assert.deepEqual(await Promise.all([call(left, right, "a"), call(right, left, "b")]), [["processed"], ["processed"]]);
+});
+
 test("in a small pool, another consumer's workers get their connections, and a handler gets a second one", async (t) => {
   const [small, stop] = [watchedPool(t, 6).pool, new AbortController()];
   const mail: Consumer = new Consumer(small, "mail", async (db, message) => {

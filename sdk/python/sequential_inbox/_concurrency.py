@@ -32,7 +32,7 @@ class ConcurrentCall:
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
         in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
-        if not self.todo or consumer._pool_size() == 1 or (semaphore := consumer._semaphore()).is_held_by_caller():
+        if not self.todo or consumer._pool_size() == 1 or not (semaphore := consumer._semaphore()).admit_caller():
             return await in_turn.run()
         if (tasks := self.count_tasks(semaphore)) > 1:
             return await self.run_side_by_side(semaphore, tasks)

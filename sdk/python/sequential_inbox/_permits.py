@@ -19,6 +19,7 @@ class Semaphore:
     def __init__(self) -> None:
         self.queue: dict[Permit, None] = {}  # an ordered set
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
+        self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
 
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
@@ -34,9 +35,14 @@ class Semaphore:
     def is_contended(self) -> bool:
         return len(self.queue) > (self.limit or math.inf)
 
-    def is_held_by_caller(self) -> bool:
-        """A handler that waited for a second permit could wait for ever."""
-        return any(it in self.queue for it in held.get())
+    def admit_caller(self) -> bool:
+        """A handler must not wait for a permit if it holds one itself, or if their holders may be waiting for its own pool."""
+        own = [it.semaphore for it in held.get() if it in it.semaphore.queue]
+        if self in own:
+            return False
+        for it in own:  # each writes before it reads, so at least one of two pools that call each other notices
+            it.calls_other_pools = True
+        return not (own and self.calls_other_pools)
 
 
 class Permit:

@@ -119,6 +119,22 @@ def test_a_call_in_a_handler_keeps_its_concurrency_on_another_pool(name: str) ->
         assert stack.run(stack.consumer("plain", handle, concurrency=2).process_batch(messages("a"))) == ["processed"]
 
 
+def test_handlers_that_hold_all_permits_can_call_each_others_pools() -> None:
+    async def ignore(db: Any, message: Message) -> None:
+        pass
+
+    def call(own: Any, other: Any, ids: str) -> object:
+        async def handle(db: Any, message: Message) -> None:
+            both.wait()
+            assert other.consumer("inner", ignore, concurrency=2).process_batch(messages(ids)) == ["processed"]
+
+        return own.consumer("plain", handle, concurrency=2, timeout=LIMIT).process_batch(messages(ids))
+
+    both = threading.Barrier(2, timeout=PATIENCE)
+    with started("pool", 2) as left, started("pool", 2) as right, ThreadPoolExecutor() as threads:
+        assert list(threads.map(call, (left, right), (right, left), "ab")) == [["processed"]] * 2
+
+
 def test_idle_workers_leave_the_tasks_all_connections_but_one() -> None:
     async def handle(db: Any, message: Message) -> None:
         threads.add(threading.current_thread())
