@@ -187,7 +187,7 @@ begin_report "$1"
 case $1 in
 first)
     REPEATS=no first_tier
-    not_tested "Python, Node, Spring, brokers, the console, failover, other slow tests and cargo pgrx test: run make test-more"
+    not_tested "Python, Node, Spring, brokers, the console, failover, fuzzing, other slow tests and cargo pgrx test: run make test-more"
     ;;
 second) REPEATS=no second_tier ;;
 all) first_tier; second_tier ;;

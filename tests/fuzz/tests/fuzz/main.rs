@@ -1,4 +1,4 @@
-//! A short run with the extension, one with `client/inbox.sql`, and one that compares them. `make fuzz` runs longer.
+//! A run with the extension, one with `client/inbox.sql`, and one that compares them. `make fuzz` runs longer.
 
 // A test fails by panicking, and so do its helpers.
 #![allow(clippy::unwrap_used)]

@@ -201,6 +201,10 @@ fn postponing_checks_its_arguments() {
         session.expect_error(&call(", delay => '-1 second'"), "22023");
         session.expect_error(&call(", delay => '1001 years'"), "22023");
         session.expect_error(
+            "SELECT inbox_poll('billing', lease => '1001 years')",
+            "22023",
+        );
+        session.expect_error(
             "SELECT inbox_postpone('undeclared', 'm', 'c', 'x', delay => '0')",
             "42704",
         );
