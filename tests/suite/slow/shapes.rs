@@ -318,7 +318,7 @@ fn plans_for_a_small_table_use_its_indexes() {
 fn unchanged_tables_need_no_fallback() {
     for install in [
         "",
-        "VERSION '0.6.0'",
+        "VERSION '0.6.0'; ALTER EXTENSION sequential_inbox UPDATE",
         "VERSION '0.1.0'; ALTER EXTENSION sequential_inbox UPDATE",
     ] {
         let database = Database::after(&format!("CREATE EXTENSION sequential_inbox {install}"));
