@@ -108,9 +108,12 @@ final class Session implements TransactionSynchronization {
         return driver.getTransactionState() == TransactionState.IDLE;
     }
 
-    /** After our last statement, a listener may have swallowed an SQL error. COMMIT would roll back, and report success. */
+    /**
+     * After {@link #expectCommit}, a listener may have swallowed an SQL error. COMMIT would roll back, and report success.
+     * Before that, inbox_done() is still to come, which names the error and keeps the connection.
+     */
     synchronized void checkCanCommit() {
-        if (isCommitting && !isInTransaction()) throw discard("the transaction has failed or ended before its COMMIT");
+        if (isReplicated && !isInTransaction()) throw discard("the transaction has failed or ended before its COMMIT");
     }
 
     /**
