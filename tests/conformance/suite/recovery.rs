@@ -25,6 +25,7 @@ const COLD_CONTEXTS: usize = 50;
 const DISTURBANCE: Duration = Duration::from_secs(2);
 /// A backlog of so many messages is nearly nothing: they are being handled.
 const NEARLY_NOTHING: usize = 2;
+const HAS_BATCHES: &str = "SELECT count(DISTINCT transaction) < count(*) FROM effect";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Reader {
@@ -250,6 +251,12 @@ fn recovers(example: Example, edition: Edition, reader: Reader) {
         traffic.a_killed_worker();
         traffic.a_restart(&server);
     }
+    // One stall of the machine can keep the size below that of a batch for over 100 messages (W37).
+    for _ in 0..10 {
+        if reader == Reader::Batches && !traffic.run.holds(HAS_BATCHES) {
+            traffic.a_pause();
+        }
+    }
 
     while !traffic.lag.is_empty() {
         traffic.deliver(1);
@@ -257,9 +264,8 @@ fn recovers(example: Example, edition: Edition, reader: Reader) {
     let Traffic { mut run, sent, .. } = traffic;
     run.skip_backoff();
     until(&mut run, "NOT EXISTS (SELECT FROM inbox.inbox_messages)");
-    let has_batches: bool = run.value("SELECT count(DISTINCT transaction) < count(*) FROM effect");
     assert_eq!(
-        has_batches,
+        run.holds(HAS_BATCHES),
         reader == Reader::Batches,
         "shared transactions"
     );
