@@ -109,6 +109,7 @@ fn g1_g5_g6_the_sql_tests_pass() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     for name in [
         "setup",
+        "retention",
         "claims",
         "declare",
         "failures",

@@ -4,14 +4,21 @@
 \i :folder/cases.sql
 \set ECHO all
 
-CREATE PROCEDURE pass(duration interval) LANGUAGE sql AS $$
-    UPDATE sequenced_message SET state_changed_at = state_changed_at - duration;
-    UPDATE sequence_instance SET retain_until = retain_until - duration WHERE context_id >= 'a';
-    UPDATE sequential_inbox_idempotence SET created_at = created_at - duration, processed_at = processed_at - duration;
-$$;
-CREATE PROCEDURE retain(duration interval) LANGUAGE sql AS $$
-    SELECT inbox_declare_sequence(name, duration, messages) FROM sequence_type WHERE name = 'steps'
-$$;
+-- In an UPDATE, Citus refuses arithmetic that depends on the session's time zone.
+CREATE PROCEDURE pass(duration interval) LANGUAGE plpgsql AS $$
+BEGIN
+    UPDATE sequenced_message SET state_changed_at = timezone('UTC', timezone('UTC', state_changed_at) - duration);
+    UPDATE sequence_instance SET retain_until = timezone('UTC', timezone('UTC', retain_until) - duration)
+    WHERE context_id >= 'a';
+    UPDATE sequential_inbox_idempotence SET created_at = timezone('UTC', timezone('UTC', created_at) - duration),
+        processed_at = timezone('UTC', timezone('UTC', processed_at) - duration);
+END $$;
+CREATE PROCEDURE retain(duration interval) LANGUAGE plpgsql AS $$
+DECLARE
+    types jsonb := (SELECT messages FROM sequence_type WHERE name = 'steps');
+BEGIN
+    PERFORM inbox_declare_sequence('steps', duration, types);
+END $$;
 CREATE PROCEDURE housekeep(batch_size integer = 1000) LANGUAGE sql AS $$ SELECT inbox_housekeeping(batch_size) $$;
 CREATE VIEW days_left AS
 SELECT format('%s: %s, ends in %s days, next look in %s', s.context_id, s.state,
