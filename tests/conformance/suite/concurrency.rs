@@ -186,6 +186,9 @@ pub fn sixteen_tasks_do_not_outrun_the_workers(example: Example, edition: Editio
         let lines = ["a", "b", "c"]
             .map(|it| line("position", it, EARLY))
             .concat();
+        // Otherwise the tasks would all log in and plan their statements at once, which stalls the workers.
+        let warm_up = (0..EARLY).map(|it| step("position", &format!("warm-up-{it}"), 2));
+        run.deliver_batch(&Vec::from_iter(warm_up));
         for number in (0..).take(EARLY) {
             let context = format!("early-{}", number % 16);
             run.insist("queue", &step("position", &context, 2 + number / 16));
