@@ -69,8 +69,8 @@ impl Permits {
         HELD.scope(held, task)
     }
 
-    /// Returns whether the caller can wait for a permit without a deadlock. The handler of such a task cannot if it
-    /// holds one itself, or if their holders may be waiting for its own pool.
+    /// Returns whether the caller may wait for a permit.
+    /// A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too.
     pub(crate) fn admit_caller(self: &Arc<Self>) -> bool {
         let admit_handler = |held: &Vec<Arc<Self>>| {
             if held.iter().any(|it| Arc::ptr_eq(it, self)) {

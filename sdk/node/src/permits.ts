@@ -43,7 +43,7 @@ export class Permits {
     return this.#shared.total;
   }
 
-  /** A handler must not wait for a permit if it holds one itself, or if their holders may be waiting for its own pool. */
+  /** A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too. */
   admitCaller(): boolean {
     const own = callers.getStore()?.filter((it) => it.isHeld).map((it) => it.semaphore) ?? [];
     if (own.includes(this.#shared)) return false;

@@ -36,7 +36,7 @@ class Semaphore:
         return len(self.queue) > (self.limit or math.inf)
 
     def admit_caller(self) -> bool:
-        """A handler must not wait for a permit if it holds one itself, or if their holders may be waiting for its own pool."""
+        """A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too."""
         own = [it.semaphore for it in held.get() if it in it.semaphore.queue]
         if self in own:
             return False
