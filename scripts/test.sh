@@ -112,7 +112,7 @@ slow_inbox() {
     checks_with_tools
     plans_and_links
     general_path
-    suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools::
+    suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools:: --skip needs_cpu::
 }
 
 services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
@@ -125,6 +125,12 @@ clients() {
     suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
 }
 
+# tests_that_need_cpu [OPTION…]: nothing else may run beside them.
+tests_that_need_cpu() {
+    suite "housekeeping under a timeout" cargo_test "${core_crates[@]}" --test suite -- needs_cpu:: "$@"
+    suite "recovery and batch sizes" conformance needs_cpu:: "$@"
+}
+
 second_tier() {
     # All at once, so that a user is asked only once.
     local tools=(chromium curl git javac jdbc mvn nats-server nginx npm openssl pgbouncer prometheus-postgres-exporter
@@ -134,7 +140,7 @@ second_tier() {
     need_newer_node
     together release_extension compile_all compile_pgrx install_tools
     together slow_inbox services clients
-    suite "recovery and batch sizes" conformance needs_cpu::
+    tests_that_need_cpu
     suite "cargo pgrx test" scripts/check/pgrx.sh test
 }
 
@@ -150,7 +156,7 @@ check_quickly() {
     run "fuzzer" "$target/debug/inbox-fuzz" --seconds=5 --install="$INBOX_SQL"
 }
 
-tests_without_tools() { suite "Rust tests" cargo_test "${core_crates[@]}" -- --skip tools::; }
+tests_without_tools() { suite "Rust tests" cargo_test "${core_crates[@]}" -- --skip tools:: --skip needs_cpu::; }
 conformance_without_tools() { suite "conformance of the Rust client" conformance --skip tools:: --skip needs_cpu::; }
 
 check_inbox() {
@@ -158,7 +164,7 @@ check_inbox() {
     together sql_and_manual tests_without_tools conformance_without_tools
     plans_and_links
     general_path
-    suite "recovery and batch sizes" conformance needs_cpu:: --skip tools::
+    tests_that_need_cpu --skip tools::
 }
 
 # check_package NAME: one of sdk/.

@@ -4,6 +4,7 @@ mod backlog;
 mod dumps;
 mod formats;
 mod lookups;
+mod needs_cpu;
 mod progress;
 mod restores;
 mod shortcuts;
