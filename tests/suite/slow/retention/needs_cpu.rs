@@ -1,4 +1,4 @@
-//! Housekeeping under a real timer. Beside other tests, no step may get enough CPU to end in time.
+//! Housekeeping under a real timer. Beside other tests, every step can run out of time.
 
 use inbox_test_support::{
     Database,
