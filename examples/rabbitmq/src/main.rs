@@ -14,7 +14,7 @@
 
 use std::{env, time::Duration};
 
-use deadpool_postgres::{Manager, Pool};
+use deadpool_postgres::{Manager, Pool, Runtime};
 use futures_util::StreamExt;
 use lapin::{
     Channel, Connection, ConnectionProperties,
@@ -192,7 +192,11 @@ async fn book(db: &mut Transaction<'_>, message: &Message<'_>, (): ()) -> Result
 async fn main() -> Result<(), HandlerError> {
     tracing_subscriber::fmt::init(); // The client logs each failure, without the payload.
     let manager = Manager::new(env::var("DATABASE")?.parse()?, NoTls);
-    let pool = Pool::builder(manager).max_size(POOL_SIZE).build()?;
+    let pool = Pool::builder(manager)
+        .max_size(POOL_SIZE)
+        .create_timeout(Some(Duration::from_secs(5)))
+        .runtime(Runtime::Tokio1)
+        .build()?;
     let broker = Connection::connect(&env::var("BROKER")?, ConnectionProperties::default()).await?;
 
     let stop = CancellationToken::new();

@@ -6,7 +6,7 @@ import { bulk, Consumer, install, Permanent, Postpone, type Message, type Policy
 
 const HOUR_MS = 3_600_000;
 
-const pool = new pg.Pool();
+const pool = new pg.Pool({ connectionTimeoutMillis: 30_000 });
 const schema = process.env.INBOX_SCHEMA;
 const setting = (name: string, unit: number): number | undefined => (process.env[name] ? Number(process.env[name]) * unit : undefined);
 const options = {

@@ -36,8 +36,9 @@ class SessionDriver(Driver):
 class SqlalchemySyncDriver(SessionDriver, BlockingDriver):
     def __init__(self) -> None:
         super().__init__()
+        url = "postgresql+psycopg://?connect_timeout=30"
         # Without the client_encoding, SQLAlchemy cannot connect to a database in SQL_ASCII.
-        self.engine = create_engine("postgresql+psycopg://", pool_size=10, max_overflow=0, client_encoding="utf8")
+        self.engine = create_engine(url, pool_size=10, max_overflow=0, client_encoding="utf8")
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.engine, name, handle, **options)

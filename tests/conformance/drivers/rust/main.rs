@@ -229,6 +229,8 @@ fn main() -> Result<()> {
     let _context = runtime.enter();
     let deadpool = Pool::builder(Manager::new(config.clone(), NoTls))
         .max_size(10)
+        .create_timeout(Some(Duration::from_secs(30)))
+        .runtime(deadpool_postgres::Runtime::Tokio1)
         .build()?;
     match env::args().nth(1).as_deref() {
         Some("sqlx") => {
