@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.12.0
-commit=551532ec8eb94f083e4fbdb7f2074792d9d9fba0
+version=0.13.0
+commit=1c76442c614a497d549fa0bc93dd66a106098a03
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade

@@ -1,13 +1,13 @@
 //! The released versions, from which every later one can be upgraded.
 
 /// The versions of the extension.
-pub const RELEASED: [&str; 12] = [
+pub const RELEASED: [&str; 13] = [
     "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0",
-    "0.11.0", "0.12.0",
+    "0.11.0", "0.12.0", "0.13.0",
 ];
 
 /// Their `inbox.sql`, which exists since 0.3.0. `../build.rs` restores these files from their patches.
-pub const RELEASED_INBOX_SQL: [&str; 10] = [
+pub const RELEASED_INBOX_SQL: [&str; 11] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.3.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.4.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.5.0.sql")),
@@ -18,6 +18,7 @@ pub const RELEASED_INBOX_SQL: [&str; 10] = [
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.10.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.11.0.sql")),
     include_str!(concat!(env!("OUT_DIR"), "/inbox--0.12.0.sql")),
+    include_str!(concat!(env!("OUT_DIR"), "/inbox--0.13.0.sql")),
 ];
 
 /// `make test` and `make test-more` leave out the repeats: see `with_repeats` in `scripts/lib/common.sh`.
