@@ -66,7 +66,7 @@ feature=pg$PG
 # three: the extension, what `make test` tests, and the rest.
 extension_crate=(--package "$extension" --no-default-features --features "$feature")
 core=(sequential-inbox sequential-inbox-tests inbox-conformance inbox-fuzz throwaway-cluster)
-core_crates=("${core[@]/#/--package=}" --all-features)
+core_crates=("${core[@]/#/--package=}")
 other_crates=(--workspace "--exclude=$extension" "${core[@]/#/--exclude=}" --all-features)
 
 # The conformance tests mostly wait: six at once take hardly longer than one.
