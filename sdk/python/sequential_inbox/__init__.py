@@ -4,7 +4,7 @@ Comments cite rules such as W1, which tests/conformance/clients.md in the reposi
 
 The rules are written as coroutines, and _styles.py runs them with threads or with asyncio. A consumer derives from one class
 for each duty: Policy, Transactions, Inbox, HandlerRunner and Processor. _batches.py, _bulk.py, _concurrency.py and _workers.py
-call the consumer. _psycopg.py, django.py and sqlalchemy.py only supply the transaction.
+call the consumer. _psycopg.py, django.py and sqlalchemy.py only supply the transaction. kafka.py is the broker's loop.
 """
 
 from importlib import import_module

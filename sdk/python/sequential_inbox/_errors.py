@@ -14,8 +14,8 @@ LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or r
 TRANSIENT = "40", "55P03", "57"  # conflicts, timeouts and cancels
 # A note on the error, because the SQLSTATE of a refused login can be that of a statement.
 NO_CONNECTION = "The pool or the server has given no connection."
-LOST_CLASSES = {(driver, name) for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
-LOST_CLASSES.add(("sqlalchemy.exc", "TimeoutError"))  # from its pool
+LOST_CLASSES = {f"{driver}.{name}" for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
+LOST_CLASSES.add("sqlalchemy.exc.TimeoutError")  # from its pool
 
 log = logging.getLogger("sequential_inbox")
 
@@ -24,15 +24,16 @@ class CommitWaits(RuntimeError):
     """An outage, but the connection is healthy."""
 
 
-def causes(error: BaseException) -> Iterator[BaseException]:
+def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseException]:
     """Yields the error and all that it wraps, the outermost first.
 
-    It ignores __context__: an error that happens while the handler deals with another one does not wrap that one.
+    By default it ignores __context__: an error that happens while a handler deals with another does not wrap that one.
     """
     found = [error]
     for it in found:
         yield it
-        for cause in it.__cause__, *(it.exceptions if isinstance(it, BaseExceptionGroup) else ()):
+        members = it.exceptions if isinstance(it, BaseExceptionGroup) else ()
+        for cause in it.__cause__, it.__context__ if with_contexts else None, *members:
             if cause is not None and not any(cause is known for known in found):  # a chain can have a cycle
                 found.append(cause)
 
@@ -75,17 +76,25 @@ def is_lost(error: BaseException) -> bool:
         return state.startswith(LOST)
     if getattr(error, "connection_invalidated", False):  # by SQLAlchemy
         return True
-    return any(isinstance(it, OSError) or is_drivers_loss(type(it)) for it in causes(error))
+    return any(isinstance(it, OSError) or is_drivers_loss(it) for it in causes(error))
 
 
 def got_no_connection(error: BaseException) -> bool:
     return any(NO_CONNECTION in getattr(it, "__notes__", ()) for it in causes(error))
 
 
-def is_drivers_loss(kind: type) -> bool:
-    """Compares names, because a driver need not be installed. psycopg2 reports some lost connections as DatabaseError."""
-    classes = [(it.__module__, it.__name__) for it in kind.__mro__]
-    return classes[0] == ("psycopg2", "DatabaseError") or not LOST_CLASSES.isdisjoint(classes)
+def is_drivers_loss(error: BaseException) -> bool:
+    """psycopg2 reports some lost connections as DatabaseError."""
+    return full_name(type(error)) == "psycopg2.DatabaseError" or is_instance(error, LOST_CLASSES)
+
+
+def is_instance(error: BaseException, classes: set[str]) -> bool:
+    """Compares names, because a library need not be installed."""
+    return not classes.isdisjoint(map(full_name, type(error).__mro__))
+
+
+def full_name(kind: type) -> str:
+    return f"{kind.__module__}.{kind.__name__}"
 
 
 def add_reason(error: BaseException) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy, deepcopy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 
 from ._inbox import Inbox
@@ -26,26 +26,34 @@ class Cancelled(BaseException):
 
 @dataclass(eq=False)
 class WorkerState:
-    """What a busy worker shares with work(). A context variable carries it through the process() of a subclass."""
+    """What a busy worker shares with work(). A context variable carries it through the process() of a subclass.
+
+    The loop of kafka.consume() has one for all its threads or tasks, only so that it can cancel their handlers.
+    """
 
     consumer: object
     can_be_cancelled: bool = False
+    is_reader: bool = False
     is_cancelled: bool = False
     has_lost_connection: bool = False  # during the last handler
     overdue_at: float = math.inf  # when the running handler outlives its lease
-    alarm: Event | None = None
+    alarms: set[Event] = field(default_factory=set)
+    transactions: set[Transaction] = field(default_factory=set)  # those whose handler runs, or is being cancelled
 
     async def join(self, style: Style, task: Task, seconds: float) -> None:
         """Waits for the task or for cancel(), but no longer than this."""
-        self.alarm = alarm = style.event()
-        task.add_done_callback(lambda _: alarm.set())
-        if not self.is_cancelled:
-            await style.wait(alarm, seconds)
+        self.alarms.add(alarm := style.event())
+        try:
+            task.add_done_callback(lambda _: alarm.set())
+            if not self.is_cancelled:
+                await style.wait(alarm, seconds)
+        finally:
+            self.alarms.remove(alarm)
 
     def cancel(self) -> None:
         self.is_cancelled = True
-        if self.alarm:
-            self.alarm.set()
+        for alarm in self.alarms.copy():
+            alarm.set()
 
 
 current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", default=None)
@@ -96,10 +104,11 @@ class HandlerRunner(Inbox[Handler]):
 
     async def _handle_in_time(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
         """Calls the handler once. Only a bulk handler can get more than one message."""
-        worker = self._worker() or WorkerState(self)  # a stand-in for the broker's loop, which nobody cancels
+        worker = self._caller() or WorkerState(self)  # a stand-in for the application's own loop, which nobody cancels
         if worker.is_cancelled:
             raise Cancelled
         transaction.deadline.lift()
+        worker.transactions.add(transaction)
         worker.overdue_at = time.monotonic() + self.lease.total_seconds()
         try:
             if self.timeout is None and not worker.can_be_cancelled:
@@ -107,6 +116,7 @@ class HandlerRunner(Inbox[Handler]):
             else:
                 await self._handle_as_task(transaction, messages, in_batch, worker)
         finally:
+            worker.transactions.discard(transaction)
             worker.overdue_at = math.inf
 
     async def _handle_as_task(
@@ -157,8 +167,12 @@ class HandlerRunner(Inbox[Handler]):
 
     def _worker(self) -> WorkerState | None:
         """Returns the caller, if it is one of this consumer's workers."""
-        worker = current_worker.get()
-        return worker if worker and worker.consumer is self else None
+        caller = self._caller()
+        return caller if caller and not caller.is_reader else None
+
+    def _caller(self) -> WorkerState | None:
+        caller = current_worker.get()
+        return caller if caller and caller.consumer is self else None
 
 
 def fresh(message: Message) -> Message:

@@ -1,0 +1,1 @@
+"""The parts of kafka.consume(). Only client.py needs confluent-kafka."""

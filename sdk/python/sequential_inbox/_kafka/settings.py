@@ -1,0 +1,31 @@
+"""The settings of librdkafka that the loop needs."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+DEFAULTS = {
+    "enable.auto.offset.store": False,  # auto-commit then commits only the offsets that the loop has stored
+    "auto.offset.reset": "earliest",
+    # A topic whose ACL was refused stays unread until the next refresh, by default for five minutes.
+    "topic.metadata.refresh.interval.ms": 10_000,
+}
+NO_COMMITS = "no offset would ever be committed. Only those of finished polls are, so auto-commit is safe"
+ZERO = r"\s*[+-]?(0x0+(?![0-9a-f])|0(?!x[0-9a-f])0*(?![0-7])).*"  # as C's strtol() reads it, which ignores a suffix
+# Each pattern has all spellings that librdkafka accepts for the value. confluent-kafka passes it the result of str().
+REFUSED = {
+    "enable.auto.offset.store": ("true|t|1", "it would acknowledge records before the inbox has them"),
+    "isolation.level": (r"\s*read_uncommitted", "it would process the records of aborted transactions"),
+    "enable.auto.commit": ("false|f|0", NO_COMMITS),
+    "auto.commit.interval.ms": (ZERO, NO_COMMITS),
+}
+
+
+def complete(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Adds the defaults before the user's settings, so that those also win under another name, such as "topic.…"."""
+    settings = {**DEFAULTS, **config}
+    settings.update(settings.pop("default.topic.config", {}))  # as confluent-kafka would, whatever settings it has
+    for name, (pattern, reason) in REFUSED.items():
+        if re.fullmatch(pattern, str(settings.get(name)), re.IGNORECASE | re.DOTALL):
+            raise ValueError(f"remove the Kafka setting {name}: {reason}")
+    return settings

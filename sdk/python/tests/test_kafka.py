@@ -1,0 +1,295 @@
+"""kafka.consume() on the cluster that is built into librdkafka. examples/kafka/tests has the cases for a real broker."""
+
+import asyncio
+import ctypes
+import json
+import os
+import signal
+import struct
+import subprocess
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+from unittest.mock import patch
+from uuid import uuid4
+
+import confluent_kafka
+import psycopg2
+from pytest import LogCaptureFixture, fixture, mark, raises
+from sequential_inbox import Message, Permanent, Postpone, bulk
+from sequential_inbox._kafka.identity import identified
+from sequential_inbox._kafka.service import poll_size
+from sequential_inbox._styles import finish
+from sequential_inbox.kafka import consume
+
+from stacks import NAMES, Stack, settled, started
+from support import NEVER, PATIENCE, execute, ledger, sessions, stored, until, value
+
+BOTH_STYLES = ["psycopg2", "asyncpg"]
+RECORD = Message("id", "key", b"{}", type="topic", message_key=b"key", headers={"kafka_record": "topic-0@0"})
+
+
+class Topic:
+    """Has a group of its own. All records go to one partition."""
+
+    def __init__(self, producer: Any) -> None:
+        self.producer, self.name = producer, uuid4().hex
+        [broker] = producer.list_topics(self.name, PATIENCE).brokers.values()
+        self.config = {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": self.name}
+        if confluent_kafka.libversion()[1] >= 0x020C0000:  # with the older protocol, each join takes three seconds
+            self.config["group.protocol"] = "consumer"
+
+    def send(self, id: str | None, key: bytes | None = b"key", payload: bytes | None = b"{}", headers: Any = ()) -> None:
+        self.producer.produce(self.name, payload, key, partition=0, headers=[*headers, ("id", id)])
+        assert self.producer.flush(PATIENCE) == 0
+
+    def send_header(self, name: bytes) -> None:
+        """confluent-kafka sends only names in UTF-8, but its librdkafka takes any."""
+        library = ctypes.CDLL(confluent_kafka.cimpl.__file__)
+        library.rd_kafka_conf_new.restype = library.rd_kafka_new.restype = ctypes.c_void_p
+        config = ctypes.c_void_p(library.rd_kafka_conf_new())
+        library.rd_kafka_conf_set(config, b"bootstrap.servers", self.config["bootstrap.servers"].encode(), None, 0)
+        producer = ctypes.c_void_p(library.rd_kafka_new(0, config, None, 0))
+        end, topic, partition, header = 0, 1, 3, 9  # rd_kafka_vtype_t
+        library.rd_kafka_producev(producer, topic, self.name.encode(), partition, 0, header, name, b"", ctypes.c_long(0), end)
+        assert library.rd_kafka_flush(producer, PATIENCE * 1000) == 0
+        library.rd_kafka_destroy(producer)
+
+    def committed(self) -> int:
+        group = confluent_kafka.Consumer(self.config)
+        [partition] = group.committed([confluent_kafka.TopicPartition(self.name, 0)], PATIENCE)
+        group.close()
+        return max(partition.offset, 0)
+
+    def consume_while(self, stack: Stack, consumer: Any, scene: Callable[[], Awaitable[object]], **options: Any) -> None:
+        """The scene runs in the consumer's event loop, if that has one."""
+        stop = threading.Event()
+
+        async def serve() -> None:
+            await settled(consume(consumer, self.config, [self.name], stop=stop, **options))
+
+        async def play() -> None:
+            try:
+                await scene()
+            finally:
+                stop.set()
+
+        stack.run_together(serve(), play())
+
+
+@fixture(scope="module")
+def producer() -> Any:
+    return confluent_kafka.Producer({"test.mock.num.brokers": 1, "linger.ms": 0, "log_level": 0})
+
+
+@fixture
+def topic(producer: Any) -> Iterator[Topic]:
+    with patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01):
+        yield Topic(producer)
+
+
+@mark.parametrize("name", NAMES)
+def test_each_consumer_reads_records_and_runs_its_workers(name: str, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        await stack.book(db, message)
+        assert (message.id, message.attempts) != ("a", 0)
+        seen.append((message.id, message.context, message.type, message.payload, message.headers))
+
+    seen: list[object] = []
+    topic.send("a", headers=[("id", "copied")])
+    topic.send("b", payload=None)
+    topic.send("a")
+    topic.send("c", key=b"")
+    with started(name, size=4) as stack:
+        consumer = stack.consumer("billing", handle, concurrency=2, backoff=timedelta(0))
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 3))
+    assert [it for it in ledger() if it != "c"] == ["a", "b"] and topic.committed() == 4
+    assert sorted(seen, key=str) == [
+        (id, context, topic.name, payload, {"id": id, "kafka_record": f"{topic.name}-0@{offset}"})
+        for id, context, payload, offset in [("a", "key", b"{}", 0), ("b", "key", None, 1), ("c", None, b"{}", 3)]
+    ]
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_bad_content_is_a_dead_letter_and_other_errors_repeat(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
+    async def identify(message: Message) -> Message:
+        if errors:
+            raise errors.pop()
+        return replace(message, id=json.loads(message.payload or b"")["id"])
+
+    async def process_batch(messages: list[Message]) -> None:
+        if outages:
+            raise outages.pop()
+        await settled(type(consumer).process_batch(consumer, messages))
+
+    errors, outages = [ConnectionError("secret"), Postpone(0)], [OSError("secret")]
+    for payload in b'{"id": "a"}', b"<order/>", b'{"id": 7}':
+        topic.send(None, payload=payload)
+    with started(name, size=2) as stack:
+        consumer = stack.consumer("billing", stack.book)
+        consumer.process_batch = process_batch if stack.runner else lambda it: finish(process_batch(it))
+        given = identify if stack.runner else lambda it: finish(identify(it))
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2), identify=given)
+    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["a", "7"], 3, 1)
+    assert execute("SELECT convert_from(payload, 'UTF8'), headers FROM inbox.sequenced_message") == [
+        ("<order/>", {"id": None, "kafka_record": f"{topic.name}-0@1", "identity_error": "JSONDecodeError"})
+    ]
+    assert caplog.text.count("will be repeated") == 3 and "secret" not in caplog.text
+
+
+def test_a_header_that_confluent_kafka_cannot_read_stops_nothing(topic: Topic) -> None:
+    topic.send_header(b"\xff")
+    topic.send("b")
+    with started("psycopg2", size=2) as stack:
+        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(ledger))
+    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["b"], 2, 1)
+
+
+@mark.parametrize(("name", "concurrency"), [("django", 2), ("psycopg2", 1), ("asyncpg", 2)])
+def test_the_shutdown_timeout_cancels_a_poll(name: str, concurrency: int, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        await stack.book(db, message)
+        await stack.execute(db, f"SELECT pg_sleep({0 if message.id == 'first' else 3600})")
+
+    async def scene() -> None:
+        await stack.until(ledger)
+        topic.send("hangs")
+        await stack.until(lambda: sessions("wait_event = 'PgSleep'"))
+
+    topic.send("first")
+    with started(name, size=4) as stack:
+        consumer = stack.consumer("billing", handle, concurrency=concurrency, shutdown_timeout=timedelta(0))
+        topic.consume_while(stack, consumer, scene)
+        until(lambda: not sessions("wait_event = 'PgSleep'"))
+    assert (ledger(), stored(), topic.committed()) == (["first"], [], 1)
+
+
+def test_a_cancelled_task_finishes_its_poll(topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        tasks[0].cancel()
+        await stack.book(db, message)
+
+    async def main() -> None:
+        consumer = stack.consumer("billing", handle, shutdown_timeout=NEVER)
+        tasks.append(asyncio.create_task(consume(consumer, topic.config, [topic.name], stop=asyncio.Event())))
+        with raises(asyncio.CancelledError):
+            await tasks[0]
+
+    tasks: list[asyncio.Task[None]] = []
+    topic.send("a")
+    with started("asyncpg", size=2) as stack:
+        stack.run(main())
+    assert (ledger(), topic.committed()) == (["a"], 1)
+
+
+def test_a_signal_lets_the_poll_finish(topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        os.kill(os.getpid(), signal.SIGTERM)
+        await stack.book(db, message)
+
+    topic.send("a")
+    with started("psycopg2", size=2) as stack:
+        consume(stack.consumer("billing", handle), topic.config, [topic.name])
+    assert (ledger(), topic.committed(), signal.getsignal(signal.SIGTERM)) == (["a"], 1, signal.SIG_DFL)
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_an_error_of_the_workers_ends_the_call(name: str, topic: Topic) -> None:
+    with started(name) as stack, raises(RuntimeError, match="not installed"):
+        stack.run(consume(stack.consumer("billing", stack.book, schema="missing"), topic.config, [topic.name]))
+
+
+@mark.parametrize(("setting", "refused", "accepted"), [
+    ("enable.auto.offset.store", [True, "TRUE", "t", 1], [False, "0"]),
+    ("isolation.level", ["read_uncommitted", " Read_Uncommitted"], ["read_committed"]),
+    ("enable.auto.commit", [False, "false", "F", 0], [True, "t"]),
+    ("auto.commit.interval.ms", [0, "0", " -00", "0x0", 0.5, "0ms", "08"], [100, "010", "0x10", "0x0a"]),
+])
+def test_settings_that_would_lose_messages_are_refused(setting: str, refused: list[object], accepted: list[object]) -> None:
+    with started("django") as stack:
+        consumer = stack.consumer("billing", stack.book)
+        for config in [{setting: it} for it in refused] + [{"default.topic.config": {setting: refused[0]}}]:
+            with raises(ValueError, match=f"remove the Kafka setting {setting}: "):
+                consume(consumer, config, ["orders"])
+        for it in accepted:
+            with raises(ValueError, match="group.id must be set"):
+                consume(consumer, {setting: it}, ["orders"])
+
+
+def test_wrong_arguments_are_refused() -> None:
+    with started("django") as stack:
+        consumer = stack.consumer("billing", stack.book)
+        arguments: Any
+        identify: Any
+        for arguments, identify, reason in [
+            ((None, {}, ["orders"]), None, "consumer must be"),
+            ((consumer, {}, "orders"), None, "a list of names"),
+            ((consumer, {}, []), None, "must not be empty"),
+            ((consumer, {}, ["orders"]), "id", "must be a function"),
+            ((consumer, {}, ["orders"]), settled, "needs an AsyncConsumer"),
+        ]:
+            with raises((TypeError, ValueError), match=reason):
+                consume(*arguments, identify=identify)
+
+
+def test_only_the_call_needs_the_library() -> None:
+    program = "import sys; sys.modules['confluent_kafka'] = None; import sequential_inbox.django"
+    program += "; print(1); import sequential_inbox.kafka"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert result.stdout == "1\n" and "needs confluent-kafka: install that" in result.stderr
+
+
+def test_the_size_of_a_poll_follows_the_options() -> None:
+    with started("django") as stack:
+        options = [(1, 200), (10, 4), (20, 16), (50, 16), (800, 4), (200, 1)]
+        consumers = [stack.consumer("plain", stack.book, batch_size=size, concurrency=tasks) for size, tasks in options]
+        consumers += [replace(consumers[2], handle=bulk(print), batch_size=size) for size in (50, 500)]
+        assert [poll_size(it) for it in consumers] == [100, 100, 320, 500, 800, 200, 100, 500]
+
+
+def test_only_the_identity_of_the_result_counts() -> None:
+    def identify(message: Any) -> Message:
+        message.headers.clear()
+        return Message(b"\xff", None, b"other", type="placed", position=3)
+
+    assert finish(identified(RECORD, identify, False)) == replace(RECORD, id=r"\xff", context=None, type="placed", position=3)
+    assert RECORD.headers
+
+
+def fail(error: Exception, cause: Exception | None = None, context: Exception | None = None) -> Any:
+    error.__cause__, error.__context__ = cause, context
+    raise error
+
+
+@mark.parametrize(("identify", "kind"), [
+    (lambda _: fail(Permanent("secret"), OSError()), "Permanent"),
+    (lambda _: fail(RuntimeError(), ValueError()), "RuntimeError"),
+    (lambda _: json.loads("[" * 100_000), "RecursionError"),
+    (lambda it: json.loads(it.payload)["id"], "KeyError"),
+    (lambda it: struct.unpack(">q", it.payload), "error"),
+    (lambda it: replace(it, id=1.5), "TypeError"),
+    (lambda it: replace(it, context={}), "TypeError"),
+    (lambda it: replace(it, type=1), "TypeError"),
+    (lambda it: replace(it, position="1"), "TypeError"),
+])
+def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
+    headers = {"kafka_record": "topic-0@0", "identity_error": kind}
+    assert finish(identified(RECORD, identify, False)) == Message(None, payload=b"{}", message_key=b"key", headers=headers)
+
+
+@mark.parametrize(("identify", "kind"), [
+    (lambda _: fail(RuntimeError()), RuntimeError),
+    (lambda _: fail(RuntimeError(), context=KeyError()), RuntimeError),
+    (lambda _: fail(Postpone(1), ValueError()), Postpone),
+    (lambda _: fail(ValueError(), TimeoutError()), ValueError),
+    (lambda _: fail(ValueError(), context=ConnectionRefusedError()), ValueError),
+    (lambda _: fail(ValueError(), psycopg2.OperationalError()), ValueError),
+    (lambda it: setattr(it, "id", "a"), AttributeError),
+    (lambda _: None, TypeError),
+])
+def test_no_other_error_makes_a_dead_letter(identify: Any, kind: type[Exception]) -> None:
+    with raises(kind):
+        finish(identified(RECORD, identify, False))
