@@ -22,12 +22,25 @@ import { Workers } from "./workers.js";
 /** The workers see ten fast handlers before their first batch, so that slow ones are spread over all of them (W37). */
 const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 
+interface Internals {
+  readonly settings: Settings;
+  /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
+  cancelCalls(): void;
+}
+
+/** What consume() needs beside the public methods. The package does not export it. */
+export let internalsOf: (consumer: Consumer) => Internals;
+
 export class Consumer {
+  static {
+    internalsOf = (consumer) => ({ settings: consumer.#settings, cancelCalls: () => consumer.#cancelCalls() });
+  }
+
   readonly #database: Database;
   readonly #settings: Settings;
   readonly #handle: HandlerWithSignal;
   readonly #runner: Runner;
-  readonly #processor: Processor;
+  #processor: Processor;
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
@@ -149,6 +162,11 @@ export class Consumer {
     } finally {
       this.#lent.delete(messageId);
     }
+  }
+
+  #cancelCalls(): void {
+    this.#processor.cancel();
+    this.#processor = this.#newProcessor(MIN_BATCH);
   }
 
   #jobOf(delivery: Delivery): Job {

@@ -29,6 +29,24 @@ export function isInterruption(error: unknown): boolean {
   return sqlstate === undefined || /^(08|40|57|25P03|55P03)/.test(sqlstate);
 }
 
+/** A TypeError also stands for a missing field, and a RangeError for truncated bytes. */
+const COMPLAINTS: unknown[] = ["SyntaxError", "TypeError", "RangeError", "URIError", "ZodError"];
+
+/** Whether a parser has complained of its input. An unknown error does not count, because a schema registry may be down. */
+export function isBadContent(error: unknown): boolean {
+  const chain = chainOf(error);
+  return chain.some((it) => COMPLAINTS.includes(property(it, "name"))) && !chain.some(isFromNetwork) && !sqlstateOf(error);
+}
+
+/** fetch() reports every failure as a TypeError. */
+function isFromNetwork(error: unknown): boolean {
+  const has = (name: string, pattern: RegExp): boolean => {
+    const value = property(error, name);
+    return typeof value === "string" && pattern.test(value);
+  };
+  return has("syscall", /./) || has("code", /^(E[A-Z]+$|UND_ERR)/) || has("name", /^(Abort|Timeout)Error$/) || has("message", /^fetch failed$/);
+}
+
 /** Names an error without its text, which can quote the payload. */
 export function kindOf(error: unknown): string {
   const name = isError(error) ? property(error, "name") : undefined;

@@ -91,7 +91,7 @@ export function copyOf(message: Message): Message {
 }
 
 /** Throws for a wrong type, which pg would convert to some text. */
-function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
+export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
   // In Node 20, a literal that spreads an object and then adds fields costs several times as much.
   return Object.assign({}, delivery, {

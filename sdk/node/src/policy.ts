@@ -24,7 +24,7 @@ export interface Policy {
   concurrency?: number | undefined;
   /** The longest wait between polls. A longer one lets a serverless database sleep. The default is 1 second. */
   pollIntervalMs?: number | undefined;
-  /** This long after the stop, work() cancels its handlers and gives their messages back. The default is no limit. */
+  /** This long after the stop, work() and consume() cancel their handlers, which uses no attempt. The default is no limit. */
   shutdownTimeoutMs?: number | undefined;
   /** The level of the transactions in which handlers run. The default is that of the connection. */
   isolation?: (typeof ISOLATION_LEVELS)[number] | undefined;
@@ -56,7 +56,7 @@ export interface Settings extends Policy {
 export const MAX_MESSAGES = 10_000;
 /** The payloads of a batch or a list stay within this size. */
 export const MAX_PAYLOAD_BYTES = 4 * 2 ** 20;
-const DEFAULT_LIST_SIZE = 500;
+export const DEFAULT_LIST_SIZE = 500;
 
 /** Adds the defaults. A wrong value is refused now, because the inbox would refuse it only at the first failure. */
 export function checkedSettings(name: string, given: Options, isBulk: boolean): Settings {

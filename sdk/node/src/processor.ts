@@ -21,7 +21,7 @@ export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_
 
 const OUTAGE_DELAY_MS = 1000;
 /** A delay of 0 would give the message back, and it would run again at once, before all others (W9). */
-const MIN_DELAY_MS = 100;
+export const MIN_DELAY_MS = 100;
 /** A handler that takes this long may have met the batch's lock_timeout of 20 ms, and swallowed the error (W41). */
 const SLOW_HANDLER_MS = 18;
 const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or more`);
@@ -65,8 +65,9 @@ export class Processor {
     return (this.#losses.get(job.key) ?? 0) >= 2;
   }
 
-  /** From now on, the calls that process messages reject, and record no failure. */
-  cancel(reason: Error): void {
+  /** For the shutdown timeout. From now on, the calls that process messages reject, and record no failure. */
+  cancel(): void {
+    const reason = Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" });
     this.#cancellation = reason;
     for (const transaction of this.#open.keys()) transaction.abort(reason);
   }

@@ -2,6 +2,7 @@
 
 import { log } from "./log.js";
 import type { Logger } from "./policy.js";
+import { Bell } from "./time.js";
 
 const controllers = new Map<AbortController, Logger>();
 const actions = new WeakMap<AbortSignal, Set<() => void>>();
@@ -40,4 +41,18 @@ export function onAbort(signal: AbortSignal, action: () => void): () => void {
   if (!actions.has(signal)) signal.addEventListener("abort", () => all.forEach((it) => it()));
   actions.set(signal, all.add(action));
   return () => all.delete(action);
+}
+
+/** Ends early if the signal is aborted. */
+export async function pause(ms: number, signal: AbortSignal): Promise<void> {
+  const aborted = new Bell();
+  if (!signal.aborted) await aborted.wait(ms).finally(onAbort(signal, () => aborted.ring()));
+}
+
+/** Returns nothing as soon as the signal is aborted. The work goes on, and its result is dropped. */
+export function unlessAborted<T>(signal: AbortSignal, work: Promise<T>): Promise<T | undefined> {
+  return new Promise((resolve, reject) => {
+    if (signal.aborted) resolve(undefined);
+    void work.then(resolve, reject).finally(onAbort(signal, () => resolve(undefined)));
+  });
 }

@@ -90,7 +90,7 @@ export class Workers {
     let unlisten = (): void => {};
     await new Promise<void>((resolve, reject) => {
       const cancel = (): void => {
-        this.#processor.cancel(Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" }));
+        this.#processor.cancel();
         timer = after(DEADLINE_MS, resolve); // for giving back, which may not even get a connection
       };
       unlisten = onAbort(this.#stop, () => {

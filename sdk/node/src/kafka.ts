@@ -1,0 +1,69 @@
+// The entry point sequential-inbox/kafka. The main one must not import these files, because their library is optional.
+
+import { Consumer, internalsOf } from "./consumer.js";
+import { wrongType } from "./errors.js";
+import { checkedOptions, checkTopics, pollSize, type KafkaOptions } from "./kafka-options.js";
+import { Polls, type Identify } from "./kafka-polls.js";
+import { Reader } from "./kafka-reader.js";
+import { listenForSignals, onAbort } from "./signals.js";
+import { after, clearTimeout } from "./time.js";
+
+export type { Identify, KafkaOptions };
+
+export interface ConsumeOptions {
+  /** Changes the id, context, type or position of each message. */
+  identify?: Identify | undefined;
+  /** Stops the call. The default is SIGTERM or Ctrl-C. */
+  signal?: AbortSignal | undefined;
+}
+
+/**
+ * Passes the topics' records to processBatch(), commits their offsets, and runs the consumer's workers. A message's id
+ * is the header `id`, its context the Kafka key, and its type the topic's name.
+ *
+ * The call survives outages of the database and of Kafka. It resolves after the stop, and rejects with a fatal error of
+ * Kafka or an error of work(). Either way, the running poll finishes first, for at most `shutdownTimeoutMs`.
+ */
+export async function consume(
+  consumer: Consumer,
+  options: KafkaOptions,
+  topics: readonly string[],
+  { identify, signal }: ConsumeOptions = {},
+): Promise<void> {
+  if (!(consumer instanceof Consumer)) throw wrongType("the consumer", "a Consumer of sequential-inbox", consumer);
+  if (identify !== undefined && typeof identify !== "function") throw wrongType("identify", "a function", identify);
+  checkTopics(topics);
+  const { fallbackMode, ...clientOptions } = checkedOptions(options);
+  const { settings } = internalsOf(consumer);
+  const kafka = new (await loadLibrary()).Consumer(clientOptions);
+  const polls = new Polls(consumer, settings, identify);
+
+  const stop = new AbortController();
+  const errors: unknown[] = [];
+  const fail = (error: unknown): void => {
+    errors.push(error);
+    stop.abort();
+  };
+  let timer: NodeJS.Timeout | undefined;
+  onAbort(stop.signal, () => {
+    if (settings.shutdownTimeoutMs !== undefined) timer = after(settings.shutdownTimeoutMs, () => polls.cancel());
+  });
+  const given = signal ? { stop: signal, unlisten: () => {} } : listenForSignals(settings.logger);
+  const unlisten = onAbort(given.stop, () => stop.abort());
+  if (given.stop.aborted) stop.abort();
+
+  const reader = new Reader(kafka, { topics, fallbackMode, pollSize: pollSize(settings) }, polls, settings, fail);
+  await Promise.all([consumer.work(settings.concurrency, stop.signal).catch(fail), reader.run(stop.signal).catch(fail)]);
+  clearTimeout(timer);
+  unlisten();
+  given.unlisten();
+  if (errors.length > 0) throw errors[0];
+}
+
+async function loadLibrary(): Promise<typeof import("@platformatic/kafka", { with: { "resolution-mode": "import" } })> {
+  try {
+    return await import("@platformatic/kafka");
+  } catch (cause) {
+    throw new Error("cannot load the Kafka client, which needs Node 22.22: run `npm install @platformatic/kafka@2`", { cause });
+  }
+}

@@ -1,0 +1,133 @@
+// What consume() does without a broker. examples/kafka/tests has the cases with one.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { cp, mkdtemp, realpath, rm, symlink } from "node:fs/promises";
+import { createRequire } from "node:module";
+import { createServer, type AddressInfo } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { text } from "node:stream/consumers";
+import { test } from "node:test";
+import { Permanent, Postpone, type Consumer, type Message } from "sequential-inbox";
+import { consume, type Identify, type KafkaOptions } from "sequential-inbox/kafka";
+import { billing, book, column, ledger, memoryLogger, node, pool, until } from "./support.js";
+
+// The package does not export these.
+const internal = createRequire(createRequire(import.meta.url).resolve("sequential-inbox"));
+const [{ Polls }, { pollSize }, { internalsOf }] = ["./kafka-polls.js", "./kafka-options.js", "./consumer.js"].map((it) => internal(it));
+
+const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: [] };
+const running = new AbortController().signal;
+
+const pollsOf = (consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } =>
+  new Polls(consumer, internalsOf(consumer).settings, identify);
+
+function record(offset: number, value: string, ...ids: string[]): object {
+  const headerEntries = ids.map((id) => [Buffer.from("id"), Buffer.from(id)]);
+  return { topic: "orders", partition: 3, offset: BigInt(offset), key: Buffer.alloc(0), value: Buffer.from(value), headerEntries };
+}
+
+test("settings that would lose records, or deliver wrong ones, are refused", async () => {
+  const refused = [
+    { autocommit: true }, { autocommit: 5000 }, { isolationLevel: 0 }, { mode: "latest" }, { mode: "earliest" }, { offsets: [] },
+    { maxFetches: 1 }, { deserializers: {} }, { registry: {} }, { beforeDeserialization() {} }, { fallbackMode: "EARLIEST" },
+  ];
+  for (const it of refused) {
+    const call = consume(billing(book), { ...options, ...it } as KafkaOptions, ["orders"], { signal: AbortSignal.abort() });
+    await assert.rejects(call, new RegExp(`^RangeError: .*${Object.keys(it)[0]} (is refused: |must be)`));
+  }
+});
+
+test("without the Kafka client, the package loads, and consume() says what to install", async (t) => {
+  const folder = await mkdtemp(join(tmpdir(), "no-kafka-"));
+  t.after(() => rm(folder, { recursive: true }));
+  await cp("../node_modules/sequential-inbox", join(folder, "node_modules/sequential-inbox"), { recursive: true });
+  await symlink(await realpath("../node_modules/pg"), join(folder, "node_modules/pg"));
+  const child = node("-e", `
+    const load = require("node:module").createRequire(${JSON.stringify(join(folder, "main.js"))});
+    const consumer = new (load("sequential-inbox").Consumer)(new (load("pg").Pool)(), "orders", async () => {});
+    load("sequential-inbox/kafka").consume(consumer, {}, ["orders"]).catch((error) => console.log(error.message));`);
+  assert.match(await text(child.stdout), /npm install @platformatic\/kafka@2/);
+});
+
+test("the size of a poll follows from the consumer's options", () => {
+  const given = [[1, 400, false], [20, 1, false], [20, 16, false], [100, 16, false], [900, 2, false], [500, 4, true], [200, 4, true]];
+  const sizes = given.map(([batchSize, concurrency, isBulk]) => pollSize({ batchSize, concurrency, isBulk }));
+  assert.deepEqual(sizes, [100, 100, 320, 500, 900, 500, 200]);
+});
+
+test("identify gets the record's message, and can change only what identifies it", async () => {
+  const seen: unknown[] = [];
+  const see = ({ id, context, type, position, payload, headers }: Message): unknown =>
+    seen.push([id, context, type, position, String(payload), headers?.kafka_record]);
+  const polls = pollsOf(billing(async (_, message) => see(message)), async (message) => {
+    see(message);
+    message.payload?.fill("x");
+    return { id: 7, type: "placed", position: 2n, headers: {} };
+  });
+  assert(await polls.deliver([record(9, "{}", "copied", "own")], running));
+  assert.deepEqual(seen, [["own", null, "orders", undefined, "{}", "orders-3@9"], ["7", undefined, "placed", "2", "{}", "orders-3@9"]]);
+});
+
+const badContent: [string, Identify][] = [
+  ["SyntaxError", (message) => JSON.parse(String(message.payload))],
+  ["RangeError", (message) => ({ id: message.payload!.readBigInt64BE() })],
+  ["Permanent", () => Promise.reject(new Permanent("secret"))],
+  ["Error", () => Promise.reject(new Error("wrapped", { cause: new SyntaxError("secret") }))],
+  ["TypeError", () => ({ id: 1.5 })],
+  ["TypeError", () => "only an id" as never],
+];
+
+test("bad content makes one dead letter, and the other records run", async () => {
+  const logger = memoryLogger();
+  for (const [offset, [, identify]] of badContent.entries()) {
+    const polls = pollsOf(billing(book, { logger }), (message) => (message.id === "bad" ? identify(message) : message));
+    const records = [record(offset, "secret", "bad"), record(99, "{}", `good ${offset}`)];
+    for (const _ of ["delivery", "redelivery"]) assert(await polls.deliver(records, running));
+  }
+  const dead = "SELECT concat_ws(' ', headers ->> 'kafka_record', headers ->> 'identity_error', encode(payload, 'escape'))";
+  const expected = badContent.map(([name], offset) => `orders-3@${offset} ${name} secret`);
+  assert.deepEqual(await column(`${dead} FROM inbox.sequenced_message ORDER BY id`), expected);
+  assert.deepEqual(await column("SELECT count(*)::int FROM inbox.inbox_dead_letters"), [badContent.length]);
+  assert.equal((await ledger()).length, badContent.length);
+  assert.doesNotMatch(logger.lines.join(), /secret/);
+});
+
+test("any other error of identify repeats the record, and skips nothing", async (t) => {
+  const registry = createServer((socket) => socket.once("data", () => socket.destroy())).listen(0, "127.0.0.1");
+  t.after(() => registry.close());
+  await once(registry, "listening");
+  const failures = [
+    () => fetch(`http://127.0.0.1:${(registry.address() as AddressInfo).port}`),
+    () => pool.query("SELECT 1 / 0").catch((cause) => Promise.reject(new TypeError("secret", { cause }))),
+    () => Promise.reject(new Error("secret")),
+    () => Promise.reject(new TypeError("secret", { cause: new Postpone(0) })),
+  ];
+  const logger = memoryLogger();
+  await Promise.all(failures.map(async (failOnce, index) => {
+    const left = [failOnce];
+    const polls = pollsOf(billing(book, { logger }), async (message) => (await left.pop()?.(), message));
+    assert(await polls.deliver([record(index, "{}", `m${index}`)], running));
+  }));
+  assert.deepEqual((await ledger()).sort(), ["m0", "m1", "m2", "m3"]);
+  assert.equal(logger.lines.filter((it) => /the record orders-3@\d will be repeated after \w+$/.test(it)).length, 4);
+});
+
+test("after the stop, a poll finishes, but is not repeated", async () => {
+  assert.equal(await pollsOf(billing(book)).deliver([record(0, "{}", "m")], AbortSignal.abort()), true);
+  assert.equal(await pollsOf(billing(book, { schema: "missing" })).deliver([record(1, "{}", "n")], AbortSignal.abort()), false);
+});
+
+test("a cancelled poll is not acknowledged and uses no attempt, and the consumer stays usable", async () => {
+  const isSleeping = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep')";
+  const hangs = ["SELECT pg_sleep(3600)"];
+  const consumer = billing((db, message) => db.query(hangs.pop() ?? "").then(() => book(db, message)));
+  const polls = pollsOf(consumer);
+  const delivered = polls.deliver([record(0, "{}", "m")], running);
+  await until(isSleeping);
+  polls.cancel();
+  assert.equal(await delivered, false);
+  await until(`NOT ${isSleeping}`);
+  assert.equal(await consumer.process({ id: "m" }), "processed");
+});
