@@ -10,7 +10,10 @@ use std::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::gate::{self, Closed, SuspectTurn};
+use super::{
+    gate::{self, Closed, SuspectTurn},
+    trickle::Flow,
+};
 use crate::{
     deadline::{DEADLINE, within},
     driver::Driver,
@@ -42,6 +45,7 @@ pub(crate) struct Share {
     pub(crate) jobs: Vec<Job<'static>>,
     /// If the only message is a suspect, this keeps the gate closed.
     pub(crate) suspect: Option<Closed>,
+    pub(super) flow: Flow,
 }
 
 #[derive(Debug, Clone)]
@@ -112,7 +116,7 @@ impl Leases {
             if !has_suspect {
                 return Ok(Share {
                     jobs,
-                    suspect: None,
+                    ..Share::default()
                 });
             }
             if let Some(turn) = SuspectTurn::try_new() {
@@ -122,6 +126,7 @@ impl Leases {
                     return Ok(Share {
                         jobs,
                         suspect: Some(closed),
+                        ..Share::default()
                     });
                 }
             }

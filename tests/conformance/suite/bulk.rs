@@ -1,5 +1,10 @@
 //! The cases for bulk handlers. The driver logs each list, so the suite also sees those that are rolled back.
 
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
+
 use crate::{
     batch_comparison,
     complete::now,
@@ -280,4 +285,24 @@ pub fn lists_leave_what_single_messages_leave(example: Example, edition: Edition
     for ordering in CONSUMERS {
         batch_comparison::compare_lists(run, ordering);
     }
+}
+
+/// Each delivery releases three messages. However slow the machine is, the workers have two lists for each pause.
+pub fn workers_collect_a_trickle(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, ("INBOX_LEASE", "120")]);
+    let [late, early] =
+        [1, 2].map(|it| Vec::from_iter((0..120).map(|n| step("position", &n.to_string(), it))));
+    run.deliver_batch(&early);
+    let start = Instant::now();
+    run.insist("work", &early[0]);
+    for poll in late.chunks(3) {
+        run.deliver_batch(poll);
+        thread::sleep(Duration::from_millis(10));
+    }
+    until(run, "SELECT count(*) = 240 FROM effect");
+    let most = 2 * (start.elapsed().as_millis() / 100 + 1);
+    let lists: i64 = run.value("SELECT count(DISTINCT transaction) FROM effect WHERE position = 2");
+    println!("the workers have used {lists} transactions");
+    assert!(lists as u128 <= most, "expected at most {most}");
+    run.expect_effects(&[late, early].concat());
 }

@@ -196,6 +196,7 @@ const CASES: &[Case] = cases! {
     43: Own(bulk::the_neighbours_of_a_hung_message_run) if Bulk;
     43: Own(bulk::lists_run_at_once_and_survive_a_deadlock) if Bulk && Concurrency;
     43: Own(bulk::lists_leave_what_single_messages_leave) if Bulk;
+    44: Own(bulk::workers_collect_a_trickle) if Bulk;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

@@ -1,0 +1,187 @@
+//! Lets a bulk consumer's workers collect messages that are released one by one (W44). A list has a fixed cost, so
+//! polling without a pause would spend the server's time on lists of one or two messages.
+//!
+//! A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll
+//! at once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+
+use std::{collections::HashSet, mem, sync::Mutex, time::Duration};
+
+use tokio::{
+    sync::Notify,
+    time::{self, Instant},
+};
+
+use crate::{
+    lock::lock,
+    processing::{bulk::MESSAGES_PER_TASK, job::Job, policy::Policy},
+};
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) type Contexts = HashSet<Option<String>>;
+
+/// What a poll has found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Flow {
+    /// The broker's reader yields to it. All polls for a single-message handler count as this.
+    #[default]
+    Backlog,
+    Trickle,
+    /// A trickle in a follow-up. It gets none of its own, or there would never be a pause.
+    LateTrickle,
+}
+
+#[derive(Debug)]
+pub(super) struct Trickle {
+    /// A poll with fewer messages is short. For a single-message handler, none is.
+    enough: usize,
+    pause: Duration,
+    state: Mutex<State>,
+    interrupted: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    paused_until: Option<Instant>,
+    /// Whether a `put` or a finished list is waiting for a poll. That goes before the pause.
+    owes_poll: bool,
+    /// Those of the lists that the next poll follows up.
+    finished: Contexts,
+}
+
+impl Trickle {
+    pub(super) fn new(policy: &Policy) -> Self {
+        Self {
+            enough: match policy.is_bulk {
+                true => policy.batch_size.min(MESSAGES_PER_TASK),
+                false => 0,
+            },
+            pause: policy.poll_interval.min(PAUSE),
+            state: Mutex::default(),
+            interrupted: Notify::new(),
+        }
+    }
+
+    /// Returns whether these messages should form one list.
+    pub(super) fn is_short(&self, jobs: &[Job<'_>]) -> bool {
+        jobs.len() < self.enough
+    }
+
+    /// Returns the contexts that this poll follows up, for [`end_poll`](Self::end_poll).
+    pub(super) fn begin_poll(&self) -> Contexts {
+        let mut state = lock(&self.state);
+        state.owes_poll = false;
+        mem::take(&mut state.finished)
+    }
+
+    pub(super) fn end_poll(&self, followed: &Contexts, jobs: &[Job<'_>]) -> Flow {
+        if jobs.is_empty() {
+            return Flow::Backlog;
+        }
+        if !self.is_short(jobs) || !followed.is_disjoint(&contexts(jobs)) {
+            lock(&self.state).paused_until = None;
+            self.interrupted.notify_one();
+            return Flow::Backlog;
+        }
+        lock(&self.state).paused_until = Some(Instant::now() + self.pause);
+        match followed.is_empty() {
+            true => Flow::Trickle,
+            false => Flow::LateTrickle,
+        }
+    }
+
+    /// Returns the contexts to pass to [`follow_up`](Self::follow_up) when this list has finished.
+    pub(super) fn to_follow(&self, flow: Flow, list: &[Job<'_>]) -> Contexts {
+        match self.enough == 0 || flow == Flow::LateTrickle {
+            true => Contexts::new(),
+            false => contexts(list),
+        }
+    }
+
+    /// The worker that calls this polls next, so no other is woken.
+    pub(super) fn follow_up(&self, contexts: Contexts) {
+        let mut state = lock(&self.state);
+        state.owes_poll |= !contexts.is_empty();
+        state.finished.extend(contexts);
+    }
+
+    pub(super) fn interrupt(&self) {
+        lock(&self.state).owes_poll = true;
+        self.interrupted.notify_one();
+    }
+
+    pub(super) fn paused_until(&self) -> Option<Instant> {
+        let state = lock(&self.state);
+        let is_paused = |&end: &Instant| !state.owes_poll && Instant::now() < end;
+        state.paused_until.filter(is_paused)
+    }
+
+    /// Waits for the end of the pause. It has one sleeper.
+    pub(super) async fn sleep(&self) {
+        while let Some(end) = self.paused_until() {
+            _ = time::timeout_at(end, self.interrupted.notified()).await;
+        }
+    }
+}
+
+fn contexts(jobs: &[Job<'_>]) -> Contexts {
+    jobs.iter().map(|it| it.context().map(Into::into)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::Message;
+
+    fn trickle(is_bulk: bool) -> Trickle {
+        let policy = Policy {
+            is_bulk,
+            batch_size: 500,
+            ..Policy::new("orders".into())
+        };
+        Trickle {
+            pause: Duration::from_secs(3600),
+            ..Trickle::new(&policy)
+        }
+    }
+
+    /// Polls one message of each context, and finishes the list.
+    fn run(trickle: &Trickle, contexts: impl IntoIterator<Item = u32>) -> Flow {
+        assert_eq!(trickle.paused_until(), None);
+        let message = |it: u32| Message::new("", "id", b"").context(it.to_string());
+        let jobs = Vec::from_iter(contexts.into_iter().map(|it| Job::new(message(it), true)));
+        let flow = trickle.end_poll(&trickle.begin_poll(), &jobs);
+        trickle.follow_up(trickle.to_follow(flow, &jobs));
+        flow
+    }
+
+    #[test]
+    fn a_trickle_pauses_after_its_follow_up_until_a_put() {
+        for follow_up in [3..3, 3..5] {
+            let trickle = trickle(true);
+            assert_eq!(run(&trickle, 0..3), Flow::Trickle);
+            run(&trickle, follow_up);
+            assert_ne!(trickle.paused_until(), None);
+            trickle.interrupt();
+            assert_eq!(run(&trickle, [9]), Flow::Trickle);
+        }
+    }
+
+    #[test]
+    fn a_chain_in_a_trickle_needs_no_pause() {
+        let trickle = trickle(true);
+        run(&trickle, [0, 1]);
+        for other in 2..11 {
+            assert_eq!(run(&trickle, [0, other]), Flow::Backlog);
+        }
+    }
+
+    #[test]
+    fn long_polls_and_single_message_handlers_never_pause() {
+        for (trickle, length) in [(trickle(true), 100), (trickle(false), 1)] {
+            for start in [0, 100, 200] {
+                assert_eq!(run(&trickle, start..start + length), Flow::Backlog);
+            }
+        }
+    }
+}
