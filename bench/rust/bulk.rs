@@ -1,15 +1,18 @@
 //! The variants of the guide's service with a bulk handler.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::UNIX_EPOCH};
 
 use anyhow::bail;
 use futures_util::future::try_join_all;
-use sequential_inbox_client::{Inbox, Message, Permanent};
+use sequential_inbox_client::{HandlerError, Inbox, Message, Permanent};
 use sqlx::{PgConnection, PgPool};
-use tokio_util::sync::CancellationToken;
 
-use super::{CONCURRENCY, POLL_SIZE, bulk_handler::reserve_all, conditions, main, read, receive};
-use crate::{by_hand, connect, fail_sometimes, with_workers};
+use super::{bulk_handler::reserve_all, main};
+use crate::{by_hand, connect, fail_sometimes, serve};
+
+// As in the guide's service.
+const CONCURRENCY: usize = 4;
+const POLL_SIZE: usize = 500;
 
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
     variant.map_or_else(main, run_variant)
@@ -22,16 +25,35 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
         "failing" | "hinting" => {
             let orders =
                 Inbox::new(pool).bulk_consumer("orders", reserve_or_fail, variant == "hinting");
-            receive(
-                &with_workers(orders, CONCURRENCY),
-                &CancellationToken::new(),
-            )
+            serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
+        }
+        "by-hand" => by_hand::receive(POLL_SIZE, async |it| process(&pool, it).await).await,
+        "conditions" | "timed-conditions" => {
+            let steps = Inbox::new(pool).bulk_consumer("steps", reserve_all, ());
+            let is_timed = variant == "timed-conditions";
+            serve(steps.concurrency(CONCURRENCY), async |it| {
+                identify_step(it, is_timed)
+            })
             .await
         }
-        "by-hand" => by_hand::receive(POLL_SIZE, read, async |it| process(&pool, it).await).await,
-        "conditions" => conditions::receive(pool).await,
         _ => bail!("unknown variant: {variant}"),
     }
+}
+
+/// The second part of an id is the message's place in its order, which ../src/bulk.rs declares. The time of the poll
+/// becomes a fourth part, which a topic with resends cannot afford.
+fn identify_step(message: &mut Message<'_>, is_timed: bool) -> Result<(), HandlerError> {
+    let step = match message.id.split('/').nth(1) {
+        Some("1") => "placed",
+        Some("2") => "paid",
+        _ => "shipped",
+    };
+    message.message_type = step.into();
+    if is_timed {
+        let now = UNIX_EPOCH.elapsed()?.as_secs_f64();
+        message.id = format!("{}/{now:.4}", message.id).into();
+    }
+    Ok(())
 }
 
 async fn reserve_or_fail(

@@ -6,7 +6,11 @@ mod by_hand;
 use std::{env, future, sync::LazyLock, time::Duration};
 
 use anyhow::{bail, ensure};
-use sequential_inbox_client::{Message, consumer::Consumer};
+use sequential_inbox_client::{
+    HandlerError, Message,
+    consumer::Consumer,
+    kafka::{ClientConfig, Kafka},
+};
 use sqlx::{PgPool, postgres::PgPoolOptions};
 
 // The variants are children of their guide's module, so that they can use its private items.
@@ -20,7 +24,6 @@ mod simple_guide {
 mod bulk_guide {
     include!(concat!(env!("OUT_DIR"), "/rust-bulk/src/main.rs"));
     pub(crate) mod bulk;
-    mod conditions;
 }
 
 async fn connect() -> anyhow::Result<PgPool> {
@@ -28,14 +31,24 @@ async fn connect() -> anyhow::Result<PgPool> {
     Ok(options.connect(&env::var("DATABASE_URL")?).await?)
 }
 
-/// Sets the guide's options. The backoff is short, so that a sample includes the retries.
-fn with_workers(orders: Consumer<PgPool>, concurrency: usize) -> Consumer<PgPool> {
+fn config() -> anyhow::Result<ClientConfig> {
+    let mut config = ClientConfig::new();
+    config
+        .set("bootstrap.servers", env::var("BROKERS")?)
+        .set("group.id", env::var("GROUP")?);
+    Ok(config)
+}
+
+/// Runs the guide's call. The backoff is short, so that a sample includes the retries.
+async fn serve(
+    orders: Consumer<PgPool>,
+    identify: impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+) -> anyhow::Result<()> {
     let orders = orders
-        .concurrency(concurrency)
         .timeout(Duration::from_secs(20))
         .backoff(Duration::from_secs(1));
-    tokio::spawn(orders.work(concurrency, future::pending::<()>()));
-    orders
+    let kafka = Kafka::new(&config()?, [env::var("TOPIC")?]).identify(identify);
+    Ok(kafka.run(&orders, future::pending::<()>()).await?)
 }
 
 static ONE_IN: LazyLock<u32> = LazyLock::new(|| {

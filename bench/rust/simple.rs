@@ -4,10 +4,13 @@ use anyhow::bail;
 use futures_util::{TryStreamExt, stream};
 use sequential_inbox_client::{Inbox, Message};
 use sqlx::{PgConnection, PgPool};
-use tokio_util::sync::CancellationToken;
 
-use super::{CONCURRENCY, POLL_SIZE, handler::reserve, main, read, receive};
-use crate::{by_hand, connect, fail_sometimes, with_workers};
+use super::{handler::reserve, main};
+use crate::{by_hand, connect, fail_sometimes, serve};
+
+// As in the guide's service.
+const CONCURRENCY: usize = 16;
+const POLL_SIZE: usize = 100;
 
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
     variant.map_or_else(main, run_variant)
@@ -18,14 +21,16 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
     let pool = connect().await?;
     let inbox = Inbox::new(pool.clone());
     let orders = match variant {
-        "serial" => with_workers(inbox.consumer("orders", reserve, ()), 1),
-        "failing" => with_workers(inbox.consumer("orders", reserve_or_fail, ()), CONCURRENCY),
+        "serial" => inbox.consumer("orders", reserve, ()),
+        "failing" => inbox
+            .consumer("orders", reserve_or_fail, ())
+            .concurrency(CONCURRENCY),
         "by-hand" => {
-            return by_hand::receive(POLL_SIZE, read, async |it| process(&pool, it).await).await;
+            return by_hand::receive(POLL_SIZE, async |it| process(&pool, it).await).await;
         }
         _ => bail!("unknown variant: {variant}"),
     };
-    receive(&orders, &CancellationToken::new()).await
+    serve(orders, async |_| Ok(())).await
 }
 
 async fn reserve_or_fail(

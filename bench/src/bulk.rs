@@ -9,12 +9,12 @@ use crate::{
     compare::quantile,
     program::{
         Handler,
-        Program::{Conditions, Failing, Hinting, Rust},
+        Program::{Conditions, Failing, Hinting, Rust, TimedConditions},
     },
     server::Server,
     service::RATE,
     topic::Topic,
-    turn::{Stage, p95_cell},
+    turn::{Since, Stage, p95_cell},
     workload::EXTENSION,
 };
 
@@ -23,7 +23,7 @@ const DATABASE: &str = "bulk";
 /// No service may finish the backlog within its turn.
 const BACKLOG: usize = 500_000;
 
-/// The sequence of ../rust/conditions.rs.
+/// The sequence of the variant `conditions` in ../rust/bulk.rs.
 const DECLARE: &str = r#"SELECT inbox_declare_sequence('steps', '14 days', '[
     {"type": "placed"},
     {"type": "paid", "releaseCondition": {"predecessor": "placed"}},
@@ -69,6 +69,25 @@ pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
             "| {label} | {:.0} | {p95} |",
             quantile(&mut rates, 0.5)
         )?;
+    }
+    Ok(text + &latencies_with_conditions(&stage)?)
+}
+
+fn latencies_with_conditions(stage: &Stage<'_>) -> anyhow::Result<String> {
+    let mut text = format!(
+        "\n| release conditions at {RATE}/s | send to commit, median | p95 | poll to commit, median | p95 |\n|---|--:|--:|--:|--:|\n"
+    );
+    let quantiles = [
+        (Since::Send, 0.5),
+        (Since::Send, 0.95),
+        (Since::Poll, 0.5),
+        (Since::Poll, 0.95),
+    ];
+    for (label, percent) in [("in order", 0), ("5% late", 5)] {
+        let mut topic = Topic::for_orders(&stage.broker, percent)?;
+        let turn = stage.begin(TimedConditions, Handler::Bulk, DATABASE, &topic)?;
+        let cells = turn.latencies(&mut topic, quantiles)?.map(p95_cell);
+        writeln!(text, "| {label} | {} |", cells.join(" | "))?;
     }
     Ok(text)
 }

@@ -23,6 +23,8 @@ pub(crate) enum Program {
     Hinting(u32),
     /// Rust's bulk handler with release conditions.
     Conditions,
+    /// The same, and it saves the time of each message's poll.
+    TimedConditions,
     /// Rust with a concurrency of 1.
     Serial,
 }
@@ -78,6 +80,7 @@ impl Program {
                     .args([handler.name(), "hinting", &one_in.to_string()])
             }
             Self::Conditions => command.arg(rust).args([handler.name(), "conditions"]),
+            Self::TimedConditions => command.arg(rust).args([handler.name(), "timed-conditions"]),
             Self::Serial => command.arg(rust).args([handler.name(), "serial"]),
             Self::Python => {
                 let guide = copy_guide("python", handler, &examples.join("python"))?;

@@ -1,6 +1,7 @@
 //! A Kafka topic with the records that the guides' services expect.
 
 use std::{
+    collections::VecDeque,
     thread,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -32,6 +33,8 @@ pub(crate) struct Topic {
     producer: ThreadedProducer<DefaultProducerContext>,
     /// How many records each key has.
     counts: Vec<usize>,
+    /// The keys and places of the next records. Without any, the keys are random.
+    planned: VecDeque<(String, usize)>,
 }
 
 impl Topic {
@@ -57,6 +60,7 @@ impl Topic {
             has_late_records: false,
             producer,
             counts: vec![0; KEYS],
+            planned: VecDeque::new(),
         };
         (0..records).try_for_each(|_| topic.send(SystemTime::now()))?;
         topic.producer.flush(PATIENCE)?;
@@ -66,27 +70,14 @@ impl Topic {
     /// Creates a topic with three messages for each order. So many percent of them come after their successor's
     /// turn, and as many are resent.
     pub(crate) fn of_orders(broker: &Kafka, messages: usize, percent: u8) -> anyhow::Result<Self> {
-        let is_chosen = || fastrand::u8(..100) < percent;
-        let mut keys = vec![String::new(); OPEN_ORDERS];
         let mut records = Vec::new();
-        for number in 0..messages {
-            let (key, place) = (
-                &mut keys[number % OPEN_ORDERS],
-                number / OPEN_ORDERS % 3 + 1,
-            );
-            if place == 1 {
-                *key = new_id();
-            }
+        for (turn, (key, place)) in orders(messages, percent).into_iter().enumerate() {
             let id = message_id(place, SystemTime::now())?;
-            let turn = number + if is_chosen() { OPEN_ORDERS * 3 / 2 } else { 0 };
-            if is_chosen() {
-                records.push((
-                    turn + fastrand::usize(..3 * OPEN_ORDERS),
-                    key.clone(),
-                    id.clone(),
-                ));
+            if fastrand::u8(..100) < percent {
+                let resent = turn + fastrand::usize(..3 * OPEN_ORDERS);
+                records.push((resent, key.clone(), id.clone()));
             }
-            records.push((turn, key.clone(), id));
+            records.push((turn, key, id));
         }
         records.sort_by_key(|(turn, ..)| *turn);
         let mut topic = Self::create(broker, 0)?;
@@ -95,6 +86,16 @@ impl Topic {
             .iter()
             .try_for_each(|(_, key, id)| topic.produce(key, id))?;
         topic.producer.flush(PATIENCE)?;
+        Ok(topic)
+    }
+
+    /// Creates a topic to which [`send_until`](Self::send_until) sends such orders, for up to two minutes and without
+    /// resends. It has their first records.
+    pub(crate) fn for_orders(broker: &Kafka, percent: u8) -> anyhow::Result<Self> {
+        let mut topic = Self::create(broker, 0)?;
+        topic.has_late_records = percent > 0;
+        topic.planned = orders(120 * RATE, percent).into();
+        (0..200).try_for_each(|_| topic.send(SystemTime::now()))?;
         Ok(topic)
     }
 
@@ -114,6 +115,9 @@ impl Topic {
     }
 
     fn send(&mut self, time: SystemTime) -> anyhow::Result<()> {
+        if let Some((key, place)) = self.planned.pop_front() {
+            return self.produce(&key, &message_id(place, time)?);
+        }
         let key = fastrand::usize(..KEYS);
         self.counts[key] += 1;
         self.produce(
@@ -133,6 +137,26 @@ impl Topic {
         let sent = self.producer.send(record.headers(headers));
         Ok(sent.map_err(|(error, _)| error)?)
     }
+}
+
+/// Returns the key and place of each message, in the order of their arrival.
+fn orders(messages: usize, percent_late: u8) -> Vec<(String, usize)> {
+    let mut keys = vec![String::new(); OPEN_ORDERS];
+    let mut all = Vec::new();
+    for number in 0..messages {
+        let (key, place) = (
+            &mut keys[number % OPEN_ORDERS],
+            number / OPEN_ORDERS % 3 + 1,
+        );
+        if place == 1 {
+            *key = new_id();
+        }
+        let is_late = fastrand::u8(..100) < percent_late;
+        let turn = number + if is_late { OPEN_ORDERS * 3 / 2 } else { 0 };
+        all.push((turn, (key.clone(), place)));
+    }
+    all.sort_by_key(|&(turn, _)| turn);
+    all.into_iter().map(|(_, it)| it).collect()
 }
 
 /// The handler saves the id, which is `RANDOM/PLACE/TIME`: the place within the key from 1, and seconds since 1970.

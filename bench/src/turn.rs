@@ -25,9 +25,13 @@ const LATENCY_SAMPLE: Duration = Duration::from_secs(60);
 const MEMORY_SAMPLE: Duration = Duration::from_secs(20);
 
 const COMMITS: &str = "FROM reservation, pg_xact_commit_timestamp(xmin) AS committed WHERE committed BETWEEN $1 AND $2";
-/// From send to commit, in milliseconds.
-const P95: &str = "1000 * percentile_cont(0.95) WITHIN GROUP (
-    ORDER BY date_part('epoch', committed) - split_part(message_id, '/', 3)::float8)";
+
+/// The number of the part of an id that has the time at which a latency begins.
+#[derive(Clone, Copy)]
+pub(crate) enum Since {
+    Send = 3,
+    Poll = 4,
+}
 
 /// Counts the effects that are doubled, out of order, or behind a missing one.
 const MISPLACED: &str = "
@@ -106,16 +110,34 @@ impl Turn {
         Ok(self.aggregate("count(*)", begin, length)? / length.as_secs_f64())
     }
 
-    /// Returns the p95 at [`RATE`], or `None` if the service falls behind.
-    pub(crate) fn p95(mut self, topic: &mut Topic) -> anyhow::Result<Option<f64>> {
+    /// Returns the p95 from send to commit at [`RATE`], or `None` if the service falls behind.
+    pub(crate) fn p95(self, topic: &mut Topic) -> anyhow::Result<Option<f64>> {
+        let [p95] = self.latencies(topic, [(Since::Send, 0.95)])?;
+        Ok(p95)
+    }
+
+    /// Does the same for these quantiles, in milliseconds.
+    pub(crate) fn latencies<const N: usize>(
+        mut self,
+        topic: &mut Topic,
+        quantiles: [(Since, f64); N],
+    ) -> anyhow::Result<[Option<f64>; N]> {
         let (begin, length) = (SystemTime::now() + WARM_UP, self.length(LATENCY_SAMPLE));
         topic.send_until(begin + length)?;
         self.end()?;
         let rate = self.aggregate("count(*)", begin, length)? / length.as_secs_f64();
-        let keeps_up = rate >= 0.98 * RATE as f64;
-        keeps_up
-            .then(|| self.aggregate(P95, begin, length))
-            .transpose()
+        let mut latencies = [None; N];
+        if rate >= 0.98 * RATE as f64 {
+            for (latency, (since, quantile)) in latencies.iter_mut().zip(quantiles) {
+                let aggregate = format!(
+                    "1000 * percentile_cont({quantile}) WITHIN GROUP (
+                         ORDER BY date_part('epoch', committed) - split_part(message_id, '/', {})::float8)",
+                    since as u8
+                );
+                *latency = Some(self.aggregate(&aggregate, begin, length)?);
+            }
+        }
+        Ok(latencies)
     }
 
     pub(crate) fn peak_megabytes(mut self) -> anyhow::Result<u64> {

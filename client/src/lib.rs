@@ -33,6 +33,9 @@ mod workers;
 
 pub mod consumer;
 
+#[cfg(feature = "kafka")]
+pub mod kafka;
+
 mod legacy;
 
 pub use crate::{

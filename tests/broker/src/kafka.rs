@@ -130,6 +130,8 @@ fn properties(port: u16, controller: u16) -> String {
          controller.listener.names=CONTROLLER
          listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}
          log.dirs=data
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+         allow.everyone.if.no.acl.found=true
          auto.create.topics.enable=false
          offsets.topic.replication.factor=1
          offsets.topic.num.partitions=1

@@ -1,14 +1,11 @@
-//! Runs the programs of the crate's documentation and of `docs/sequences.md`, on an inbox that is installed as
-//! the README says.
+//! Runs the programs of the crate's documentation, on an inbox that is installed as the README says.
 
 #![allow(
     unused_qualifications,
     reason = "the programs lack this file's imports"
 )]
 
-use std::process::Command;
-
-use inbox_test_support::{Database, cluster, wait_for};
+use inbox_test_support::{Database, cluster};
 use tokio::runtime::Runtime;
 use tokio_postgres::NoTls;
 
@@ -83,44 +80,5 @@ fn the_programs_of_the_module_inbox_find_the_same_inbox() -> Result<(), Box<dyn 
     database.execute("SELECT inbox.inbox_reset()");
     take_blocking(database.observer())?;
     assert_eq!(database.value::<i32>("TABLE account"), 80);
-    Ok(())
-}
-
-#[test]
-fn an_order_with_conditions_ends_either_shipped_or_cancelled() -> anyhow::Result<()> {
-    let database = Database::as_in_the_readme();
-    let blocks = include_str!("../../../docs/sequences.md").split("```");
-    let blocks = blocks.filter_map(|it| it.strip_prefix("sql"));
-    database.execute(&String::from_iter(
-        blocks.filter(|it| it.contains("CREATE TABLE orders")),
-    ));
-    let mut program = Command::new("setpriv")
-        .args([
-            "--pdeathsig",
-            "KILL",
-            env!("CARGO_BIN_EXE_program-with-conditions"),
-        ])
-        .env("DATABASE_URL", cluster().url_of(database.name()))
-        .spawn()?;
-    let statuses_after = |messages: i64| -> Vec<String> {
-        let processed = "SELECT count(processed_at) FROM inbox.inbox_claims";
-        wait_for("the handler", || {
-            (database.value::<i64>(processed) == messages).then_some(())
-        });
-        database.value(
-            "SELECT array_agg(o.status || ' ' || s.state ORDER BY o.id)
-             FROM orders o JOIN inbox.inbox_sequences s ON s.context_id = o.id",
-        )
-    };
-    assert_eq!(statuses_after(2), ["shipped CLOSED"]);
-    database
-        .execute("SELECT inbox.inbox_put('order', 'evt-3', 'order-2', '', type => 'order.placed')");
-    assert_eq!(statuses_after(3), ["shipped CLOSED", "open CLOSED"]);
-    database.execute(
-        "SELECT inbox.inbox_put('order', id, id, '', type => 'order.cancelled') FROM orders",
-    );
-    assert_eq!(statuses_after(5), ["shipped CLOSED", "cancelled CLOSED"]);
-    program.kill()?;
-    program.wait()?;
     Ok(())
 }

@@ -54,12 +54,12 @@ fn end_sessions(world: &mut World) {
 
 pub fn read_only(world: &mut World) {
     match world.example {
-        Example::Guide(_) | Example::Bulk(_) => read_only_until(world, "will be repeated", 3),
         Example::SPRING_BATCHES => read_only_until(world, "will be repeated from offset", 70),
         // Spring's default error handler gives up after the tenth attempt.
         Example::Spring | Example::Mixed(..) => {
             read_only_until(world, "will be repeated after attempt 11", 1);
         }
+        _ => read_only_until(world, "will be repeated", 3),
     }
 }
 

@@ -48,10 +48,10 @@ fn the_guides_print_the_examples() {
     }
 }
 
-/// Codecs, TLS and aborted transactions depend on these features and versions.
+/// TLS, signals and aborted transactions depend on these features and versions.
 #[test]
 fn the_guides_install_the_libraries_of_the_examples() {
-    for library in ["rdkafka = ", "sqlx = "] {
+    for library in ["sqlx = ", "tokio = "] {
         let line = |text: &'static str| {
             text.lines()
                 .find(|it| it.starts_with(library))
@@ -225,11 +225,9 @@ fn stops_gracefully(world: &mut World) {
     assert!(world.value::<i64>(leases) > 0);
 
     world.instances[0].signal(Signal::SIGTERM);
-    // Rust leaves the group at once, and the others log the signal.
     world.wait("the stop to begin", |world| {
-        let has_left = world.topic.group().is_some_and(|(_, it)| it.is_empty());
         let log = world.instances[0].log();
-        (has_left || log.contains("stopping") || log.contains("Stopping beans")).then_some(())
+        (log.contains("stopping") || log.contains("Stopping beans")).then_some(())
     });
     drop(holder);
     expect_clean_exit(world);

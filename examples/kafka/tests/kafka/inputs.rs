@@ -48,7 +48,7 @@ fn spring() {
 fn node_outlives_a_long_rebalance() {
     let _servers = share_servers();
     let world = &mut World::start(&CLUSTER, Example::NODE, 0);
-    world.settings.node_options = Some(json!({}));
+    world.settings.options = Some(json!({}));
     (0..2).for_each(|_| world.start_instance());
     world.wait_for_group();
     drop(world.instances.remove(0));
@@ -62,7 +62,7 @@ fn node_outlives_a_long_rebalance() {
 fn node_reads_added_partitions_with_the_new_group_protocol() {
     let _servers = share_servers();
     let world = &mut World::start(&CLUSTER, Example::NODE, 0);
-    world.settings.node_options = Some(json!({"groupProtocol": "consumer"}));
+    world.settings.options = Some(json!({"groupProtocol": "consumer"}));
     world.start_instance();
     world.send(60);
     world.verify();

@@ -24,6 +24,12 @@ pub enum Example {
     Guide(Language),
     /// That service with the page's bulk handler.
     Bulk(Language),
+    /// That service after the edits in `../edited`.
+    Edited(Language),
+    /// The hand-written loop that the page printed in 0.13.0.
+    Released(Language),
+    /// The program of `docs/sequences.md`.
+    Conditions,
     Spring,
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
@@ -39,17 +45,22 @@ pub enum Language {
 /// The build script has saved the files of each page in a folder of this one.
 pub const GUIDES: &str = env!("OUT_DIR");
 
-/// How an instance connects. The topic and the group are named after the database.
+const EDITED: &str = "tests/edited";
+const RELEASED: &str = "../../tests/programs/0.13.0/kafka";
+
+/// How an instance connects. The group is named after the database.
 pub struct Settings {
     pub brokers: String,
     pub url: String,
     pub database: String,
-    /// Replaces the tests' own `KAFKA_OPTIONS`, apart from Node's client id.
-    pub node_options: Option<Value>,
+    /// Their names, separated by commas.
+    pub topics: String,
+    /// Replaces the tests' own `KAFKA_OPTIONS`, apart from the client id.
+    pub options: Option<Value>,
 }
 
 /// The group notices a dead member after the shortest time that a broker allows.
-const SESSION_TIMEOUT_MS: u32 = 6000;
+pub const SESSION_TIMEOUT_MS: u32 = 6000;
 const HEARTBEAT_MS: u32 = 300;
 
 const CONCURRENCY: &str = "spring.kafka.listener.concurrency=";
@@ -64,7 +75,7 @@ fn listener_threads() -> usize {
 }
 
 /// The interpreter that has the Python package.
-static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+pub static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     let mut script = Command::new("../../scripts/sdk/python.sh");
     assert!(script.arg("build").status().unwrap().success());
     in_target("examples/python/bin/python")
@@ -77,7 +88,8 @@ static NODE_SERVICES: LazyLock<PathBuf> = LazyLock::new(|| {
     let folder = in_target("examples/typescript/kafka-tests");
     fs::create_dir_all(&folder).unwrap();
     let mut copy = Command::new("cp");
-    copy.current_dir(GUIDES).args(["-r", "node", "node-bulk"]);
+    copy.args(["-r", EDITED, RELEASED]);
+    copy.args(["node", "node-bulk"].map(|it| format!("{GUIDES}/{it}")));
     assert!(copy.arg(&folder).status().unwrap().success());
     folder
 });
@@ -87,41 +99,29 @@ fn in_target(path: &str) -> PathBuf {
 }
 
 impl Language {
-    fn command(self, is_bulk: bool) -> Command {
-        let variant = if is_bulk { "-bulk" } else { "" };
-        // The scripts put a newer Node there, if the system's is too old.
-        let tools = in_target("tools/bin");
-        let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).env("PATH", path);
-        match self {
-            Self::Rust if is_bulk => command.arg(env!("CARGO_BIN_EXE_bulk-service-of-the-guide")),
-            Self::Rust => command.arg(env!("CARGO_BIN_EXE_kafka-consumer")),
-            Self::Python => command
-                .arg(&*PYTHON)
-                .arg(format!("{GUIDES}/python{variant}/service.py")),
-            Self::Node => command
-                .arg("node")
-                .arg(NODE_SERVICES.join(format!("node{variant}/service.mjs"))),
-        };
-        command
-    }
-
-    fn kafka_options(self, name: &str, node_options: Option<Value>) -> Value {
+    /// Short timeouts for the group, so that the tests need not wait.
+    pub fn hasty_options(self) -> Value {
         match self {
             Self::Rust | Self::Python => json!({
-                "client.id": name,
                 "session.timeout.ms": SESSION_TIMEOUT_MS.to_string(),
                 "heartbeat.interval.ms": HEARTBEAT_MS.to_string(),
                 "auto.commit.interval.ms": "200",
             }),
             Self::Node => {
-                let hasty = json!({"sessionTimeout": SESSION_TIMEOUT_MS, "heartbeatInterval": HEARTBEAT_MS});
-                let mut options = node_options.unwrap_or(hasty);
-                options["clientId"] = name.into();
-                options
+                json!({"sessionTimeout": SESSION_TIMEOUT_MS, "heartbeatInterval": HEARTBEAT_MS})
             }
         }
+    }
+
+    fn kafka_options(self, name: &str, options: Option<Value>) -> Value {
+        let mut options = options.unwrap_or_else(|| self.hasty_options());
+        let client_id = if self == Self::Node {
+            "clientId"
+        } else {
+            "client.id"
+        };
+        options[client_id] = name.into();
+        options
     }
 }
 
@@ -134,9 +134,56 @@ impl Example {
     /// Returns how many members an instance adds to the group.
     pub fn members(self) -> usize {
         match self {
-            Self::Guide(_) | Self::Bulk(_) => 1,
             Self::Spring | Self::Mixed(..) => listener_threads(),
+            _ => 1,
         }
+    }
+
+    /// Returns `None` for Spring.
+    fn language(self) -> Option<Language> {
+        match self {
+            Self::Guide(it) | Self::Bulk(it) | Self::Edited(it) | Self::Released(it) => Some(it),
+            Self::Conditions => Some(Language::Rust),
+            Self::Spring | Self::Mixed(..) => None,
+        }
+    }
+
+    fn service_command(self) -> Command {
+        use Language::{Node, Python, Rust};
+
+        // The scripts put a newer Node there, if the system's is too old.
+        let tools = in_target("tools/bin");
+        let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
+        let python = |folder: &str| vec![PYTHON.clone(), Path::new(folder).join("service.py")];
+        let node = |folder| {
+            vec![
+                "node".into(),
+                NODE_SERVICES.join(folder).join("service.mjs"),
+            ]
+        };
+        let rust = |program: &str| vec![program.into()];
+        let arguments = match self {
+            Self::Guide(Rust) => rust(env!("CARGO_BIN_EXE_kafka-consumer")),
+            Self::Bulk(Rust) => rust(env!("CARGO_BIN_EXE_bulk-service-of-the-guide")),
+            Self::Edited(Rust) => rust(env!("CARGO_BIN_EXE_edited-service")),
+            Self::Released(Rust) => rust(env!("CARGO_BIN_EXE_service-of-0-13-0")),
+            Self::Conditions => rust(env!("CARGO_BIN_EXE_service-with-conditions")),
+            Self::Guide(Python) => python(&format!("{GUIDES}/python")),
+            Self::Bulk(Python) => python(&format!("{GUIDES}/python-bulk")),
+            Self::Edited(Python) => python(EDITED),
+            Self::Released(Python) => python(RELEASED),
+            Self::Guide(Node) => node("node"),
+            Self::Bulk(Node) => node("node-bulk"),
+            Self::Edited(Node) => node("edited"),
+            Self::Released(Node) => node("kafka"),
+            Self::Spring | Self::Mixed(..) => unreachable!(),
+        };
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL"]).args(arguments);
+        command
+            .env("PATH", path)
+            .env("PYTHONDONTWRITEBYTECODE", "1");
+        command
     }
 
     fn spring_command(self) -> Command {
@@ -159,20 +206,21 @@ impl Example {
             brokers,
             url,
             database,
-            node_options,
+            topics,
+            options,
         } = settings;
         let mut command;
-        match self {
-            Self::Guide(language) | Self::Bulk(language) => {
-                let options = language.kafka_options(name, node_options.clone());
-                command = language.command(matches!(self, Self::Bulk(_)));
+        match self.language() {
+            Some(language) => {
+                let options = language.kafka_options(name, options.clone());
+                command = self.service_command();
                 command
                     .env("KAFKA_OPTIONS", options.to_string())
                     .env("DATABASE_URL", format!("{url}&application_name={name}"))
                     .env("BROKERS", brokers)
                     .env("GROUP", database);
             }
-            Self::Spring | Self::Mixed(..) => {
+            None => {
                 command = self.spring_command();
                 command
                     .arg(format!(
@@ -188,7 +236,7 @@ impl Example {
                     .arg("--logging.level.root=warn");
             }
         }
-        command.env("TOPIC", database);
+        command.env("TOPIC", topics);
         command
     }
 }

@@ -4,12 +4,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod bulk;
+mod conditions;
+mod disruptions;
+mod edits;
 mod faults;
 mod guides;
 mod inputs;
 mod instance;
 mod mix;
 mod report;
+mod rollout;
 mod topic;
 mod world;
 

@@ -1,4 +1,4 @@
-//! A topic with 12 partitions, and the consumer group of the same name.
+//! A topic with 12 partitions, and the consumer group that reads it.
 
 use std::{mem, sync::LazyLock, time::Duration};
 
@@ -36,6 +36,7 @@ pub enum End {
 
 pub struct Topic {
     name: String,
+    group: String,
     producer: ThreadedProducer<DefaultProducerContext>,
     observer: BaseConsumer,
     /// Includes the markers that end transactions.
@@ -72,15 +73,16 @@ fn administer<T>(
 }
 
 impl Topic {
-    pub fn create(name: &str) -> Self {
+    pub fn create(name: &str, group: &str) -> Self {
         let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(1));
         let created =
             administer(async |admin, options| admin.create_topics([&topic], options).await);
         assert_eq!(created, [Ok(name.to_owned())]);
         Self {
             name: name.to_owned(),
+            group: group.to_owned(),
             producer: producer("none"),
-            observer: settings().set("group.id", name).create().unwrap(),
+            observer: settings().set("group.id", group).create().unwrap(),
             records: 0,
         }
     }
@@ -116,6 +118,12 @@ impl Topic {
             (metadata.topics()[0].partitions().len() == change.new_partition_count).then_some(())
         });
         self.compress_with("none"); // a new producer cannot have the old number
+    }
+
+    /// After an ACL was removed, waits until the broker knows that, and replaces the producer, which may not.
+    pub fn wait_until_allowed(&mut self) {
+        wait_for("the end of the ACL", || self.end_of(0).ok());
+        self.compress_with("none");
     }
 
     /// Deletes all records, as the topic's retention would.
@@ -235,7 +243,7 @@ impl Topic {
     pub fn group(&self) -> Option<(String, Vec<String>)> {
         let list = self
             .observer
-            .fetch_group_list(Some(&self.name), MOMENT)
+            .fetch_group_list(Some(&self.group), MOMENT)
             .ok()?;
         let group = list.groups().first()?;
         let members = group.members().iter().map(|it| it.client_id().to_owned());

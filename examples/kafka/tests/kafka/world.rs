@@ -81,7 +81,7 @@ impl World {
         let mut world = Self {
             example,
             instances: Vec::new(),
-            topic: Topic::create(database.name()),
+            topic: Topic::create(database.name(), database.name()),
             observer: database.observer(),
             settings: Settings {
                 brokers: BROKER.address(),
@@ -91,7 +91,8 @@ impl World {
                     database.name()
                 ),
                 database: database.name().to_owned(),
-                node_options: None,
+                topics: database.name().to_owned(),
+                options: None,
             },
             database,
             logs: Vec::new(),

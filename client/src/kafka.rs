@@ -1,0 +1,272 @@
+//! Feeds a consumer from Kafka. This needs the feature `kafka`.
+//!
+//! ```no_run
+//! # use sequential_inbox_client::{consumer::{Consumer, Pool}, kafka::{ClientConfig, Error, Kafka}};
+//! # async fn serve(orders: Consumer<impl Pool>) -> Result<(), Error> {
+//! let mut config = ClientConfig::new();
+//! config.set("bootstrap.servers", "localhost:9092").set("group.id", "shop");
+//! Kafka::new(&config, ["orders"]).run(&orders, tokio::signal::ctrl_c()).await
+//! # }
+//! ```
+
+use std::{fmt, future::pending, pin::pin, thread};
+
+use futures_util::{
+    StreamExt,
+    future::{join3, select},
+};
+pub use rdkafka::ClientConfig;
+use rdkafka::{
+    consumer::{Consumer as _, StreamConsumer},
+    error::{KafkaError, KafkaResult},
+    message::BorrowedMessage,
+};
+use tokio::{sync::oneshot, time};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use self::record::PAUSE;
+use crate::{
+    consumer::{Consumer, Pool},
+    deadline::DEADLINE,
+    error::HandlerError,
+    message::Message,
+    processing::policy::Policy,
+};
+
+mod record;
+mod settings;
+
+/// Why [`Kafka::run`] has ended before its shutdown.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A setting would lose messages, or process some that were never sent.
+    #[error("remove the Kafka setting {name}: {reason}")]
+    Refused {
+        /// The setting's name.
+        name: &'static str,
+        /// What would go wrong.
+        reason: &'static str,
+    },
+
+    /// librdkafka refuses the configuration, or has met an error from which it cannot recover.
+    #[error(transparent)]
+    Kafka(#[from] KafkaError),
+
+    /// The [workers](Consumer::work) have stopped.
+    #[error(transparent)]
+    Workers(#[from] crate::Error),
+}
+
+/// Reads topics, passes their records to a consumer, and runs its workers.
+///
+/// A message's id is the record's last header `id`, its context is the Kafka key, and its type is the topic's name. The
+/// added header `kafka_record` has its topic, partition and offset. A record without an id becomes a dead letter.
+pub struct Kafka<I = ()> {
+    config: ClientConfig,
+    topics: Vec<String>,
+    identify: I,
+}
+
+impl Kafka {
+    /// The configuration needs `bootstrap.servers` and `group.id`. A new group starts at the oldest record, unless you
+    /// set `auto.offset.reset`. For TLS, add `rdkafka` with its feature `ssl` to your dependencies.
+    #[must_use]
+    pub fn new<T: IntoIterator<Item: Into<String>>>(
+        config: &ClientConfig,
+        topics: T,
+    ) -> Kafka<impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + use<T>> {
+        async fn keep(_: &mut Message<'_>) -> Result<(), HandlerError> {
+            Ok(())
+        }
+        Kafka {
+            config: config.clone(),
+            topics: topics.into_iter().map(Into::into).collect(),
+            identify: keep,
+        }
+    }
+}
+
+impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
+    /// Sets a function that can change the id, context, type and position of each message. For a plain consumer, it
+    /// must drop the context. Changes to other fields are ignored.
+    ///
+    /// ```
+    /// # use sequential_inbox_client::kafka::{ClientConfig, Kafka};
+    /// #[derive(serde::Deserialize)]
+    /// struct Event {
+    ///     id: String,
+    /// }
+    ///
+    /// let kafka = Kafka::new(&ClientConfig::new(), ["orders"]).identify(async |message| {
+    ///     message.id = message.parse::<Event>()?.id.into();
+    ///     Ok(())
+    /// });
+    /// ```
+    ///
+    /// If it returns [`Permanent`](crate::Permanent), as [`Message::parse`] does, or an error of serde_json or of the
+    /// standard library's parsers for UTF-8 and numbers, the record becomes a dead letter without an id. Any other
+    /// error or a panic may pass, as when a schema registry is down, so the record is repeated, and all others wait.
+    #[must_use]
+    pub fn identify<J>(self, identify: J) -> Kafka<J>
+    where
+        J: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+    {
+        Kafka {
+            config: self.config,
+            topics: self.topics,
+            identify,
+        }
+    }
+
+    /// Passes each poll to [`process_batch`](Consumer::process_batch), and acknowledges it afterwards. It also runs as
+    /// many [workers](Consumer::work) as the consumer's `concurrency`. It outlasts outages of Kafka and of the database.
+    ///
+    /// When `shutdown` completes, the running poll and the workers' handlers finish, but take at most the consumer's
+    /// [`shutdown_timeout`](Consumer::shutdown_timeout). Kafka redelivers an unfinished poll.
+    ///
+    /// # Errors
+    ///
+    /// A setting is refused, Kafka reports a fatal error, or the workers stop.
+    pub async fn run<P: Pool>(
+        &self,
+        consumer: &Consumer<P>,
+        shutdown: impl Future,
+    ) -> Result<(), Error> {
+        let kafka: StreamConsumer = settings::complete(&self.config)?.create()?;
+        kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
+
+        // When one of the three ends, its guard stops the others.
+        let stop = CancellationToken::new();
+        let receiving = async {
+            let guard = stop.clone().drop_guard();
+            let polling = self.receive(&kafka, consumer, &stop);
+            let result = until_shutdown_timeout(&consumer.policy, &stop, polling).await;
+            drop(guard);
+            close(kafka).await;
+            result
+        };
+        let working = async {
+            let _guard = stop.clone().drop_guard();
+            let workers = consumer.policy.concurrency;
+            consumer.work(workers, stop.cancelled()).await
+        };
+        let waiting = async {
+            let _guard = stop.clone().drop_guard();
+            stop.run_until_cancelled(shutdown).await;
+            info!(consumer = consumer.policy.name, "stopping");
+        };
+        let (received, worked, ()) = join3(receiving, working, waiting).await;
+        Ok(received.map(|()| worked)??)
+    }
+
+    async fn receive<P: Pool>(
+        &self,
+        kafka: &StreamConsumer,
+        consumer: &Consumer<P>,
+        stop: &CancellationToken,
+    ) -> KafkaResult<()> {
+        let mut polls = kafka.stream().ready_chunks(poll_size(&consumer.policy));
+        while let Some(Some(poll)) = stop.run_until_cancelled(polls.next()).await {
+            let records = without_errors(poll)?;
+            if self.deliver(&records, consumer, stop).await.is_none() {
+                break;
+            }
+            for record in &records {
+                // This fails if a rebalance has taken the partition away. Its new owner then sees a duplicate.
+                _ = kafka.store_offset_from_message(record);
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats until the inbox has all records. Returns `None` if the stop comes first.
+    async fn deliver<P: Pool>(
+        &self,
+        records: &[BorrowedMessage<'_>],
+        consumer: &Consumer<P>,
+        stop: &CancellationToken,
+    ) -> Option<()> {
+        let mut messages = Vec::new();
+        while let Some(next) = records.get(messages.len()) {
+            match record::identified(next, &self.identify).await {
+                Ok(message) => messages.push(message),
+                Err(delay) => stop.run_until_cancelled(time::sleep(delay)).await?,
+            }
+        }
+        while let Err(error) = consumer.process_batch(&messages).await {
+            let (consumer, sqlstate) = (&*consumer.policy.name, error.sqlstate());
+            // Only the server's texts can quote a payload.
+            let reason = sqlstate.is_none().then(|| error.to_string());
+            warn!(consumer, sqlstate, reason, "the records will be repeated");
+            stop.run_until_cancelled(time::sleep(PAUSE)).await?;
+        }
+        Some(())
+    }
+}
+
+/// Hides the configuration, which can have a password.
+impl<I> fmt::Debug for Kafka<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Kafka")
+            .field("topics", &self.topics)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A poll fills a list, or a batch for each connection. It never waits for more records.
+fn poll_size(policy: &Policy) -> usize {
+    let Policy { batch_size, .. } = *policy;
+    let for_all_connections = match policy.is_bulk || batch_size == 1 {
+        true => 0,
+        false => batch_size.saturating_mul(policy.concurrency).min(500),
+    };
+    batch_size.max(for_all_connections).max(100)
+}
+
+/// Logs the errors from which librdkafka recovers by itself.
+fn without_errors(
+    poll: Vec<KafkaResult<BorrowedMessage<'_>>>,
+) -> KafkaResult<Vec<BorrowedMessage<'_>>> {
+    let mut records = Vec::new();
+    for received in poll {
+        match received {
+            Ok(record) => records.push(record),
+            Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error),
+            Err(error) => warn!(%error, "Kafka has reported an error"),
+        }
+    }
+    Ok(records)
+}
+
+/// Drops the loop if it outlasts the stop by the `shutdown_timeout`.
+async fn until_shutdown_timeout(
+    policy: &Policy,
+    stop: &CancellationToken,
+    polling: impl Future<Output = KafkaResult<()>>,
+) -> KafkaResult<()> {
+    let deadline = async {
+        stop.cancelled().await;
+        match policy.shutdown_timeout {
+            Some(limit) => time::sleep(limit).await,
+            None => pending().await,
+        }
+        let consumer = &*policy.name;
+        warn!(consumer, "a poll was cancelled at the shutdown timeout");
+        Ok(())
+    };
+    let (polling, deadline) = (pin!(polling), pin!(deadline));
+    select(polling, deadline).await.factor_first().0
+}
+
+/// Commits the stored offsets, and leaves the group. That blocks a thread, and without a broker it lasts for the
+/// group's session timeout. The runtime would wait for `spawn_blocking` before it lets the process end.
+async fn close(kafka: StreamConsumer) {
+    let (is_open, closed) = oneshot::channel::<()>();
+    // If there is no thread to be had, this one drops both.
+    _ = thread::Builder::new().spawn(move || drop((kafka, is_open)));
+    if time::timeout(DEADLINE, closed).await.is_err() {
+        warn!("Kafka has not answered in time, and will redeliver the last records");
+    }
+}

@@ -1,0 +1,131 @@
+//! What the call outlasts by itself, and what it refuses or ends with.
+
+use std::{
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+
+use crate::{
+    CLUSTER, faults,
+    instance::{Example, Language, PYTHON, SESSION_TIMEOUT_MS},
+    share_servers,
+    world::{INBOX_SQL, World},
+};
+
+#[test]
+fn rust() {
+    follow(Language::Rust);
+}
+
+#[test]
+fn python() {
+    follow(Language::Python);
+}
+
+#[test]
+fn node() {
+    follow(Language::Node);
+}
+
+fn follow(language: Language) {
+    let _servers = share_servers();
+    let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);
+    refuses_unsafe_settings(world, language);
+
+    let mut options = language.hasty_options();
+    if language == Language::Node {
+        options["rebalanceTimeout"] = SESSION_TIMEOUT_MS.into();
+    } else {
+        options["max.poll.interval.ms"] = SESSION_TIMEOUT_MS.to_string().into();
+    }
+    world.settings.options = Some(options);
+    outlasts_an_acl(world, &["TOPIC"], World::start_instance);
+    outlasts_an_acl(world, &["TOPIC", "GROUP"], |_| ());
+    outlasts_a_long_outage(world);
+    assert!(world.instances.remove(0).stop().success());
+    if language != Language::Node {
+        ends_when_it_is_fenced(world, language);
+    }
+}
+
+fn refuses_unsafe_settings(world: &mut World, language: Language) {
+    let refused: &[(&str, Value, &str)] = match language {
+        Language::Node => &[
+            ("autocommit", json!(true), "before"),
+            ("isolationLevel", json!(0), "aborted"),
+        ],
+        _ => &[
+            ("enable.auto.offset.store", json!("T"), "before"),
+            ("isolation.level", json!("READ_UNCOMMITTED"), "aborted"),
+            ("enable.auto.commit", json!("0"), "commit"),
+        ],
+    };
+    for (name, value, reason) in refused {
+        world.settings.options = Some(json!({*name: value}));
+        world.start_instance();
+        let mut instance = world.instances.remove(0);
+        assert!(!instance.wait().success());
+        let log = instance.log();
+        assert!(log.contains(name) && log.contains(reason));
+    }
+}
+
+/// rdkafka has no calls for ACLs.
+fn change_acls(world: &World, action: &str, resources: &[&str]) {
+    let mut script = Command::new(&*PYTHON);
+    script.args(["tests/acl.py", &world.settings.brokers, action]);
+    let status = script
+        .arg(&world.settings.database)
+        .args(resources)
+        .status();
+    assert!(status.unwrap().success());
+}
+
+/// Kafka refuses everything for five seconds after the service has first noticed.
+fn outlasts_an_acl(world: &mut World, resources: &[&str], meanwhile: fn(&mut World)) {
+    let refusals = |world: &World| {
+        let logs = world.instances.iter().map(|it| it.log().to_lowercase());
+        logs.map(|it| it.matches("authoriz").count()).sum::<usize>()
+    };
+    let before = refusals(world);
+    change_acls(world, "deny", resources);
+    meanwhile(world);
+    world.wait("a refusal", |it| (refusals(it) > before).then_some(()));
+    thread::sleep(Duration::from_secs(5));
+    change_acls(world, "allow", resources);
+
+    let allowed = Instant::now();
+    world.topic.wait_until_allowed();
+    world.send(60);
+    world.verify();
+    let default_refresh = Duration::from_secs(300);
+    assert!(
+        allowed.elapsed() < default_refresh / 2,
+        "it has waited for new metadata"
+    );
+}
+
+/// The service repeats its poll once a second, until that has outlasted the group's timeouts.
+fn outlasts_a_long_outage(world: &mut World) {
+    let before = world.instances[0].log().matches("will be repeated").count();
+    let repeats = SESSION_TIMEOUT_MS as usize / 1000 + 3;
+    faults::read_only_until(world, "will be repeated", before + repeats);
+    world.verify();
+    world.send(60);
+    world.verify();
+}
+
+/// A second member with the same static id is a fatal error for the first.
+fn ends_when_it_is_fenced(world: &mut World, language: Language) {
+    let mut options = language.hasty_options();
+    options["group.instance.id"] = "twice".into();
+    world.settings.options = Some(options);
+    world.start_instance();
+    world.wait_for_group();
+    world.start_instance();
+    assert!(!world.instances[0].wait().success());
+    assert!(world.instances[0].log().to_lowercase().contains("fatal"));
+}
