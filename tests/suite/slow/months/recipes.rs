@@ -1,4 +1,4 @@
-//! The recipes of the manual that change an ordering, erase a context and retire a consumer.
+//! The recipes of the manual that claim a message, change an ordering, erase a context and retire a consumer.
 
 use std::thread;
 
@@ -27,6 +27,26 @@ fn retirement() -> [String; 2] {
     let page = manual("changing.md");
     let blocks = recipes(&page, "## Retire a consumer").map(str::to_owned);
     Vec::from_iter(blocks).try_into().unwrap()
+}
+
+#[test]
+fn no_message_waits_for_the_claim_in_the_readme() {
+    let page = manual("../README.md").replace("inbox.inbox_", "inbox_");
+    let script = String::from_iter(recipes(&page, "## Write a consumer"));
+    let (until_the_work_fails, _) = script.split_once("ROLLBACK TO").unwrap();
+    in_both_editions(|edition| {
+        let session = &mut edition.session(&["DROP TABLE ledger", until_the_work_fails, "COMMIT"]);
+        session.expect("SELECT count(*) FROM inbox_claims", "1");
+        // The context's other messages arrive.
+        session.run(
+            "SELECT inbox_put(name, message_type, context_id, 'x', message_type)
+             FROM sequence_instance JOIN sequence_message_type ON sequence_name = name
+             WHERE message_type NOT IN (SELECT id1 FROM inbox_claims)",
+        );
+        let sequence = session.rows("SELECT name FROM sequence_instance").concat();
+        session.drain(&sequence);
+        session.expect("SELECT idempotence_id, waits_for FROM inbox_messages", "");
+    });
 }
 
 #[test]
@@ -63,6 +83,35 @@ fn g1_a_stream_keeps_its_ids_when_its_ordering_changes() {
                 }
             }
             session.expect("SELECT count(*) FROM inbox_messages", "0");
+        });
+    }
+}
+
+#[test]
+fn g1_a_sequence_that_ends_keeps_its_saved_ids_when_its_ordering_changes() {
+    let page = manual("changing.md").replace("'order'", "'billing'");
+    let [save, restore] = [0, 1].map(|n| recipes(&page, "## Change the ordering").nth(n).unwrap());
+    let declare = |ordering: &str| {
+        format!(
+            r#"SELECT inbox_declare_sequence('billing', ordering => '{ordering}', recording_until => 'infinity',
+                messages => '[{{"type": "a"}}, {{"type": "b", "final": true}}]')"#
+        )
+    };
+    let [first, second] = [
+        "'billing', '7', 'c', 'x', 'a', 1",
+        "'billing', '7', 'c', 'x', 'b', 2",
+    ];
+    for (old, new) in [("conditions", "position"), ("position", "conditions")] {
+        in_both_editions(|edition| {
+            let session = &mut edition.session(&[&declare(old)]);
+            session.process(first);
+            session.run(save);
+            retirement().iter().for_each(|block| session.run(block));
+            session.run(&declare(new));
+            session.run(restore);
+            session.decline(first);
+            session.process(second);
+            session.expect("SELECT * FROM inbox_check()", "");
         });
     }
 }

@@ -7,8 +7,8 @@ mod service;
 mod shop;
 mod topic;
 
-use page::{adapted, block};
-use service::Feature::{self, Bug, ByHand, Contexts, Guard, Packing, Replay};
+use page::{adapted, block, in_printed_order};
+use service::Feature::{self, Bug, ByHand, Contexts, Guard, Packing, Replay, SharedIds, SilentBug};
 use shop::{
     Fault::{self, Doubled, Lost, OutOfOrder, Stranded},
     Shop, Step, faults_of,
@@ -25,15 +25,24 @@ const OWN_TABLE: &[Feature] = &[ByHand("SELECT true"), Guard, Contexts];
 
 const ARRIVAL: &str = "SELECT inbox_declare_sequence('order', ordering => 'arrival')";
 const POSITION: &str = "SELECT inbox_declare_sequence('order', ordering => 'position')";
+const TYPED_ARRIVAL: &str = r#"SELECT inbox_declare_sequence('order', ordering => 'arrival',
+    messages => '[{"type": "order.placed"}, {"type": "order.paid"}, {"type": "order.shipped"}]')"#;
 const RECORDING: &str = ", recording_until => 'infinity')";
 
-// The words before the page's blocks.
+// The words before the page's blocks, and those of its other steps.
 const RECORD_CONDITIONS: &str = "Declare the sequence, if";
+const GUARD: &str = "begins with this guard";
+const IMPORT: &str = "Once no older process runs";
+const END_RECORDING: &str = "Declare again without";
+const PUT_WAITING: &str = "still wait in the old system";
+const DRAIN: &str = "Drain the messages that were stored";
 const IMPORT_IDS: &str = "claim the ids:";
 const IMPORT_TYPES: &str = "insert the claims instead";
 const IMPORT_POSITIONS: &str = "set the next position";
 const EXEMPT: &str = "exempt the existing orders";
 const NEW_CONDITION: &str = "Add it to the condition";
+const SAVE_CLAIMS: &str = "save its claims";
+const RESTORE_CLAIMS: &str = "Restore the saved claims";
 const UNDO: &str = "Undo the effects";
 
 const BUG_BEGAN: &str = "(SELECT min(booked_at) FROM booking WHERE is_wrong)";
@@ -56,8 +65,8 @@ impl Shop {
             .sql(&adapted("Drop its declaration", "billing", "order"))
     }
 
-    fn undo(&mut self) -> &mut Self {
-        let undo = adapted(UNDO, "'2026-12-30 09:00Z'", BUG_BEGAN);
+    fn undo(&mut self, began: &str, longest_lag: &str) -> &mut Self {
+        let undo = adapted(UNDO, "'2026-12-30 09:00Z'", began).replace("2 hours", longest_lag);
         self.sql(&undo.replace("now()", &format!("to_timestamp({})", self.now())))
     }
 
@@ -112,28 +121,31 @@ changes! {
         |it| it.sql(block(IMPORT_IDS)).promise(AsSent),
         |it| it.drain().deploy(&[Contexts]),
     ] => [];
-    switch_over_to_conditions: [
-        |it| it.deploy(OWN_TABLE).sql(block(RECORD_CONDITIONS)),
-        |it| it.deploy(&[Guard, Contexts]),
-        |it| it.sql(block(IMPORT_TYPES)),
-        |it| it.declare_conditions().promise(Sorted),
-        |it| it.drain().deploy(&[Contexts]),
-    ] => [];
-    switch_over_to_positions: [
-        |it| it.deploy(OWN_TABLE).sql(&POSITION.replace(')', RECORDING)),
-        |it| it.deploy(&[Guard, Contexts]),
-        |it| it.sql(block(IMPORT_IDS)).sql(block(IMPORT_POSITIONS)),
-        |it| it.sql(POSITION).promise(Sorted),
-        |it| it.drain().deploy(&[Contexts]),
-    ] => [];
-    switch_over_with_only_ids: [
-        |it| it.deploy(OWN_TABLE).sql(block(IMPORT_IDS)),
-        |it| it.sql(block(RECORD_CONDITIONS)),
-        |it| it.deploy(&[Guard, Contexts]),
-        |it| it.sql(block(IMPORT_IDS)),
-        |it| it.finish_orders().declare_conditions().promise(Sorted),
-        |it| it.drain().deploy(&[Contexts]),
-    ] => [];
+    switch_over_to_conditions: in_printed_order([
+        (RECORD_CONDITIONS, |it| it.deploy(OWN_TABLE).sql(block(RECORD_CONDITIONS))),
+        (GUARD, |it| it.deploy(&[Guard, Contexts])),
+        (IMPORT, |it| it.sql(block(IMPORT_TYPES))),
+        (END_RECORDING, |it| it.declare_conditions().promise(Sorted)),
+        (PUT_WAITING, Shop::put_waiting_events),
+        (DRAIN, |it| it.drain().deploy(&[Contexts])),
+    ]) => [];
+    switch_over_to_positions: in_printed_order([
+        (RECORD_CONDITIONS, |it| it.deploy(OWN_TABLE).sql(&POSITION.replace(')', RECORDING))),
+        (GUARD, |it| it.deploy(&[Guard, Contexts])),
+        (IMPORT, |it| it.sql(block(IMPORT_IDS)).sql(block(IMPORT_POSITIONS))),
+        (END_RECORDING, |it| it.sql(POSITION).promise(Sorted)),
+        (PUT_WAITING, Shop::put_waiting_events),
+        (DRAIN, |it| it.drain().deploy(&[Contexts])),
+    ]) => [];
+    switch_over_with_only_ids: in_printed_order([
+        ("In the example", |it| it.deploy(OWN_TABLE)),
+        ("has only ids", |it| it.sql(block(IMPORT_IDS))),
+        (RECORD_CONDITIONS, |it| it.sql(block(RECORD_CONDITIONS))),
+        (GUARD, |it| it.deploy(&[Guard, Contexts])),
+        (IMPORT, |it| it.sql(block(IMPORT_IDS))),
+        (END_RECORDING, |it| it.finish_orders().declare_conditions().promise(Sorted)),
+        (DRAIN, |it| it.drain().deploy(&[Contexts])),
+    ]) => [];
     plain_to_arrival: [
         |it| it.deploy(&[]),
         |it| it.drain().sql(ARRIVAL).deploy(&[Contexts]).promise(AsSent),
@@ -157,22 +169,29 @@ changes! {
         |it| it.sql(block(NEW_CONDITION)).produce(PACKING_BEFORE_SHIPPING),
     ] => [];
     conditions_to_arrival: [
-        |it| it.declare_conditions().promise(AsSent).deploy(&[Contexts]),
-        |it| it.drain().stop(),
-        |it| it.sql("INSERT INTO processed SELECT 'order', id2 FROM inbox_claims").sql(block(IMPORT_IDS)),
-        |it| it.retire().sql(ARRIVAL).deploy(&[Contexts]),
+        |it| it.declare_conditions().promise(AsSent).deploy(&[Contexts, SharedIds]),
+        |it| it.drain().stop().sql(block(SAVE_CLAIMS)),
+        |it| it.retire().sql(TYPED_ARRIVAL),
+        |it| it.sql(block(RESTORE_CLAIMS)).deploy(&[Contexts, SharedIds]),
     ] => [];
     replay_after_a_lag: [
         |it| it.deploy(&[]),
         |it| it.drain().stop(),
         |it| it.deploy(&[Bug]),
-        |it| it.drain().stop().undo(),
+        |it| it.drain().stop().undo(BUG_BEGAN, "0"),
+        |it| it.replay(&[]),
+    ] => [];
+    replay_after_a_handler_that_wrote_nothing: [
+        |it| it.deploy(&[]),
+        |it| it.drain().stop(),
+        |it| it.sql(&format!("SELECT to_timestamp({}) INTO bug", it.now())).deploy(&[SilentBug]),
+        |it| it.drain().stop().undo("(TABLE bug)", "10 seconds"),
         |it| it.replay(&[]),
     ] => [];
     replay_after_retries: [
         |it| it.sql(ARRIVAL).promise(AsSent).deploy(&[Contexts]),
         |it| it.deploy(&[Contexts, Bug]),
-        |it| it.drain().stop().undo(),
+        |it| it.drain().stop().undo(BUG_BEGAN, "0"),
         |it| it.replay(&[Contexts]),
     ] => [];
 }
@@ -216,6 +235,11 @@ mod repeats {
             |it| it.deploy(OWN_TABLE).stop(),
             |it| it.sql(block(RECORD_CONDITIONS)).sql(block(IMPORT_IDS)).deploy(&[Contexts]),
         ] => [Doubled];
+        mistake_of_saving_ids_without_their_types: [
+            |it| it.declare_conditions().deploy(&[Contexts, SharedIds]),
+            |it| it.drain().stop().sql("SELECT inbox_claim_batch('order', array_agg(id2)) FROM inbox_claims"),
+            |it| it.retire().sql(TYPED_ARRIVAL).deploy(&[Contexts, SharedIds]),
+        ] => [Lost];
         mistake_of_ordering_without_draining: [
             |it| it.deploy(&[]),
             |it| it.stop().sql(ARRIVAL).promise(AsSent).deploy(&[Contexts]),

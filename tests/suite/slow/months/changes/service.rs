@@ -30,6 +30,10 @@ pub enum Feature {
     Packing,
     /// The handler makes wrong bookings.
     Bug,
+    /// The handler books nothing.
+    SilentBug,
+    /// All events of an order have its number as their id.
+    SharedIds,
     /// The events that were sent in this period get new ids.
     Replay(RangeInclusive<i64>),
 }
@@ -70,9 +74,17 @@ async fn book(
     if message.message_type == "order.packed" && !has(Feature::Packing) {
         return Err(Permanent::new("unknown type").into());
     }
+    if has(Feature::SilentBug) {
+        return Ok(());
+    }
+    let event = if has(Feature::SharedIds) {
+        &format!("{}/{}", message.id, message.message_type)
+    } else {
+        message.id.trim_start_matches(REPLAY_PREFIX)
+    };
     let sent_at: i64 = str::from_utf8(&message.payload)?.parse()?;
     sqlx::query("INSERT INTO booking VALUES (DEFAULT, $1, to_timestamp($2), to_timestamp($3), $4)")
-        .bind(message.id.trim_start_matches(REPLAY_PREFIX))
+        .bind(event)
         .bind(sent_at)
         .bind(state.world.clock.load(Relaxed))
         .bind(has(Feature::Bug))
@@ -121,6 +133,7 @@ impl Process {
                 Feature::Contexts => {
                     message = message.context(&event.order).position(event.position)
                 }
+                Feature::SharedIds => message.id = event.order.as_str().into(),
                 Feature::Replay(period) if period.contains(&event.sent_at) => {
                     message.id = format!("{REPLAY_PREFIX}{}", message.id).into();
                 }

@@ -120,6 +120,24 @@ impl Shop {
         self.consume()
     }
 
+    /// Stores early events, which the old system has acknowledged and held back.
+    pub fn put_waiting_events(&mut self) -> &mut Self {
+        self.topic.promise = Promise::Sorted;
+        self.topic.send_early(&self.world.clock);
+        for event in &self.topic.sent[self.offset..] {
+            self.session.put(&format!(
+                "'order', '{}', '{}', '{}', '{}', {}",
+                event.id(),
+                event.order,
+                event.sent_at,
+                event.kind,
+                event.position
+            ));
+        }
+        self.offset = self.topic.sent.len();
+        self
+    }
+
     pub fn finish_orders(&mut self) -> &mut Self {
         self.topic.send_rest(&self.world.clock);
         self.consume().drain()

@@ -96,6 +96,17 @@ impl Topic {
         self.send(events, clock);
     }
 
+    /// Sends the last event of each dormant order, ahead of its predecessor.
+    pub fn send_early(&mut self, clock: &AtomicI64) {
+        let is_dormant = |it: &mut Event| it.fate == Fate::Dormant;
+        let events = self
+            .unsent
+            .iter_mut()
+            .filter_map(|it| it.pop_back_if(is_dormant))
+            .collect();
+        self.send(events, clock);
+    }
+
     fn begin_order(&mut self, fate: Fate) {
         let order = self.unsent.len();
         let events = self
