@@ -91,7 +91,7 @@ export class Consumer {
     try {
       const { inbox } = this.#processor;
       await (within === undefined ? inbox.put(job.args) : inbox.putWithin(within, job.args));
-      for (const workers of this.#workers) workers.wake();
+      for (const workers of this.#workers) workers.wakeForPut();
     } catch (error) {
       if (!mayBeInvalid(error) || within !== undefined) throw error;
       await this.#processor.fail(job, error);

@@ -1,6 +1,7 @@
 // One call of Consumer.work().
 
 import type { Pool } from "pg";
+import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import { DEADLINE_MS } from "./deadlines.js";
 import { sqlstateOf } from "./errors.js";
 import * as gate from "./gate.js";
@@ -14,6 +15,7 @@ import { runOf, runsOf, spread } from "./runs.js";
 import { onAbort } from "./signals.js";
 import { after, Bell, clearTimeout, now, waitAtMost } from "./time.js";
 import { isOutage } from "./transaction.js";
+import { PAUSE_MS, Trickle, type Flow } from "./trickle.js";
 
 /** A poll skips a context that the broker's reader has locked for a moment, so the first waits are short (W19). */
 const FIRST_WAIT_MS = 10;
@@ -34,7 +36,9 @@ export interface Source {
 }
 
 /** Gives a share to a worker, and resolves when that worker is idle again. */
-type Start = (share: Job[]) => Promise<void>;
+type Start = (share: Job[], flow: Flow) => Promise<void>;
+
+const contextsOf = (jobs: Job[]): (string | null)[] => jobs.map((it) => it.message.context ?? null);
 
 export class Workers {
   readonly #processor: Processor;
@@ -43,11 +47,14 @@ export class Workers {
   readonly #stop: AbortSignal;
   readonly #source: Source;
   readonly #leases: Leases;
+  readonly #trickle: Trickle;
   readonly #running = new Set<Promise<void>>();
   readonly #woken = new Bell();
   readonly #stopped = new Bell();
   /** The last wait after an empty poll, or 0 after a wake-up. */
   #waitMs = 0;
+  /** How many of the running workers the broker's reader yields to. */
+  #draining = 0;
   #hadResult = false;
   #finishedAt = -Infinity;
 
@@ -58,6 +65,8 @@ export class Workers {
     this.#stop = stop;
     this.#source = source;
     this.#leases = new Leases(processor.inbox, settings);
+    const enough = settings.isBulk ? Math.min(settings.batchSize, MIN_MESSAGES_PER_TASK) : 0;
+    this.#trickle = new Trickle(enough, Math.min(PAUSE_MS, settings.pollIntervalMs));
   }
 
   get #idle(): number {
@@ -65,7 +74,7 @@ export class Workers {
   }
 
   get isBusy(): boolean {
-    return this.#running.size > 0 || this.#hadResult;
+    return this.#draining > 0 || this.#hadResult;
   }
 
   /** The other workers may be waiting for the connections that overdue handlers hold (W33). */
@@ -79,6 +88,11 @@ export class Workers {
     this.#waitMs = 0;
     this.#woken.ring();
   };
+
+  wakeForPut(): void {
+    this.#trickle.interrupt();
+    this.wake();
+  }
 
   wakeFromLongWait(): void {
     if (this.#waitMs > LONG_WAIT_MS) this.wake();
@@ -112,6 +126,10 @@ export class Workers {
         await this.#woken.wait(Infinity);
         continue;
       }
+      if (this.#trickle.msLeft > 0) {
+        await this.#woken.wait(this.#trickle.msLeft);
+        continue;
+      }
       // The permit comes before the poll, so that no lease runs during this wait.
       const permits = Permits.ofWorkers(this.#source.pool);
       if (!(await permits.take(this.#stop))) return;
@@ -134,9 +152,9 @@ export class Workers {
   /** The caller has taken one permit. Polls for as many idle workers as get one, and releases those that stay unused. */
   async #pollAndStart(permits: Permits): Promise<void> {
     let unused = 1 + permits.takeFree(this.#idle - 1);
-    const start: Start = (share) => {
+    const start: Start = (share, flow) => {
       unused--;
-      return this.#start(share, permits);
+      return this.#start(share, flow, permits);
     };
     try {
       const suspect = await gate.track(this.#poll(unused, start));
@@ -153,13 +171,16 @@ export class Workers {
   async #poll(workers: number, start: Start): Promise<Job | undefined> {
     const { size } = this.#processor;
     await this.#leases.giveBackOwed();
+    this.#trickle.beginPoll();
     const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // A poll would have returned a second context if one were due, so the next one would be empty.
     if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
-    this.#setHadResult(jobs.length > 0);
+    const contexts = contextsOf(jobs);
+    const flow = this.#trickle.endPoll(contexts);
+    this.#setHadResult(jobs.length > 0 && flow === "backlog");
     const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect === undefined) {
-      for (const share of spread(jobs, workers)) void start(share);
+      for (const share of spread(jobs, this.#trickle.isShort(contexts) ? 1 : workers)) void start(share, flow);
     } else if (gate.isClosed()) {
       await this.#leases.giveBack(jobs);
     } else {
@@ -173,7 +194,7 @@ export class Workers {
     const { leaseMs } = this.#settings;
     const leaseEnd = now() + leaseMs;
     // If its lease expired while another consumer's poll hangs, that would count as a crash.
-    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), start([suspect]));
+    if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), start([suspect], "backlog"));
     else await this.#leases.giveBack([suspect]);
     await gate.open();
   }
@@ -200,8 +221,11 @@ export class Workers {
     this.#source.report(0);
   }
 
-  #start(share: Job[], permits: Permits): Promise<void> {
+  #start(share: Job[], flow: Flow, permits: Permits): Promise<void> {
+    if (flow === "backlog") this.#draining++;
     const worker: Promise<void> = permits.use(() => this.#workOn(share)).then(() => {
+      if (flow === "backlog") this.#draining--;
+      this.#trickle.endList(flow, contextsOf(share));
       this.#running.delete(worker);
       this.#source.report(0);
       this.wake();

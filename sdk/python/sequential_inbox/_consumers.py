@@ -63,6 +63,7 @@ class AnyStyle(Processor[Handler]):
     async def _put(self, message: Message, within: object) -> None:
         await self._store(message, within)
         for work in self._works.copy():
+            work.trickle.interrupt()
             work.wake.set()
 
     async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:

@@ -11,6 +11,7 @@ from ._backpressure import Backpressure
 from ._batch_size import BatchSize
 from ._batches import Batches
 from ._bulk import lists_or_batches
+from ._concurrency import BULK_MESSAGES_PER_TASK
 from ._deadline import PROMPT_SECONDS
 from ._errors import is_outage, sqlstate
 from ._gate import gate
@@ -22,6 +23,7 @@ from ._permits import Permit
 from ._policy import MAX_MESSAGES, unwrap_bulk
 from ._processor import Job, Processor
 from ._styles import Event, Start, Task, join
+from ._trickle import PAUSE_SECONDS, Flow, Trickle
 
 FIRST_PAUSE_SECONDS = 0.01
 OUTAGE_SECONDS = 1
@@ -48,6 +50,9 @@ class Workers:
         self.size, self.backpressure, self.style = size, backpressure, consumer._style
         self.leases = Leases(consumer)
         self.workers: set[WorkerState] = set()  # only the busy workers
+        self.draining: set[WorkerState] = set()  # those of them to which the broker's reader yields
+        enough = min(consumer.batch_size, BULK_MESSAGES_PER_TASK) if consumer._is_bulk() else 0
+        self.trickle = Trickle(enough, min(PAUSE_SECONDS, consumer.poll_interval.total_seconds()))
         self.permits: list[Permit] = []  # one for each idle worker that the next poll is for
         self.permit_wake = self.style.event()  # ends the wait for a permit
         self.wake = self.style.event()  # there may be something to poll
@@ -64,7 +69,7 @@ class Workers:
         return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
-        return bool(self.workers) or self.had_result
+        return bool(self.draining) or self.had_result
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
@@ -111,6 +116,8 @@ class Workers:
                 elif not await self.leases.settle():
                     gate.leave(self)  # no suspect may wait for its poll
                     await self.style.wait(self.stopping, OUTAGE_SECONDS)
+                elif seconds := self.trickle.seconds_left():
+                    await self.sleep(seconds)
                 elif not await self.get_permits():
                     self.release_permits()
                 elif gate.enter(self):
@@ -158,23 +165,26 @@ class Workers:
 
     async def dispatch(self, start: Start) -> None:
         idle = len(self.permits)
+        self.trickle.begin_poll()
         try:
             due = await self.poll(idle)
             if due and due[0].message.alone and not gate.close():
                 return await self.leases.give_back(due)
         finally:
             gate.leave(self)
-        self.had_result, contexts = bool(due), runs(due or [])
-        self.release_permits(keep=len(contexts))
+        polled, contexts = contexts_of(due or []), runs(due or [])
+        flow, lists = self.trickle.end_poll(polled), 1 if self.trickle.is_short(polled) else idle
+        self.had_result = bool(due) and flow is Flow.BACKLOG
+        self.release_permits(keep=min(len(contexts), lists))
         if not due:
             self.lengthen_pause()
             self.backpressure.wake_readers()
             return await (self.style.wait(self.stopping, OUTAGE_SECONDS) if due is None else self.sleep(self.pause))
         self.pause = 0
         if due[0].message.alone:
-            return await self.run_suspect(start, due)
-        for share in spread(contexts, idle):
-            self.start_worker(start, share)
+            return await self.run_suspect(start, due, flow)
+        for share in spread(contexts, lists):
+            self.start_worker(start, share, flow)
         if len(contexts) == 1 < idle:  # no other context was due, so the next poll would be empty
             self.lengthen_pause()
             await self.sleep(self.pause)
@@ -207,7 +217,7 @@ class Workers:
         names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), unwrap_bulk(consumer.handle))
         self.has_name = True
 
-    async def run_suspect(self, start: Start, due: list[Job]) -> None:
+    async def run_suspect(self, start: Start, due: list[Job], flow: Flow) -> None:
         """Opens the gate when the suspect ends, or hangs. A poll that hangs must not use up the suspect's whole lease."""
         polled_at, lease = time.monotonic(), self.consumer.lease.total_seconds()
         try:
@@ -215,18 +225,23 @@ class Workers:
                 await self.style.wait(self.stopping, GATE_SECONDS)
             if gate.has_polls():
                 return await self.leases.give_back(due)
-            await join(self.style, self.start_worker(start, due), polled_at + lease - time.monotonic())
+            await join(self.style, self.start_worker(start, due, flow), polled_at + lease - time.monotonic())
         finally:
             gate.open()
 
-    def start_worker(self, start: Start, share: list[Job]) -> Task:
+    def start_worker(self, start: Start, share: list[Job], flow: Flow) -> Task:
         def end(_: object) -> None:
             permit.release()  # a task can be cancelled before it begins
+            self.trickle.end_list(flow, contexts)
+            self.draining.discard(worker)
             self.workers.remove(worker)
             self.wake.set()
             self.permit_wake.set()
 
         self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
+        if flow is Flow.BACKLOG:
+            self.draining.add(worker)
+        contexts = contexts_of(share)
         batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
         permit = self.permits[-1]  # stays there until the task has it, so that shut_down() finds it otherwise
         task = start(self.work_on(worker, batches, permit))
@@ -271,6 +286,10 @@ class Workers:
             # A recorded failure has ended the leases of its context itself. The process() of a subclass may return None.
             if outcome not in ("retry", "postponed", "dead_letter"):
                 await self.leases.give_back(rest)
+
+
+def contexts_of(jobs: list[Job]) -> list[str | None]:
+    return [it.message.context for it in jobs]
 
 
 def pop_run(todo: deque[Job], first: Job) -> list[Job]:

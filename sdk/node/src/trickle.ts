@@ -1,0 +1,69 @@
+// Lets a bulk consumer's workers collect messages that are released one by one (W44). A list has a fixed cost, so polling
+// without a pause would spend the server's time on lists of one or two messages.
+//
+// A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at
+// once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+
+import { now } from "./time.js";
+
+export const PAUSE_MS = 100;
+
+/**
+ * What a poll has found. The broker's reader yields only to a backlog, and all polls for a single-message handler count
+ * as one. A late trickle is one in a follow-up. It gets none of its own, or there would never be a pause.
+ */
+export type Flow = "backlog" | "trickle" | "late trickle";
+
+/** One for each message. */
+type Contexts = readonly (string | null)[];
+
+export class Trickle {
+  readonly #enough: number;
+  readonly #pauseMs: number;
+  #pausedUntil = -Infinity;
+  /** Whether a put or a finished list is waiting for a poll. That goes before the pause. */
+  #owesPoll = false;
+  /** The contexts that the next poll follows up, and those that the running one does. */
+  #finished = new Set<string | null>();
+  #followed = new Set<string | null>();
+
+  /** A poll with fewer than `enough` messages is short. For a single-message handler, that is 0. */
+  constructor(enough: number, pauseMs: number) {
+    this.#enough = enough;
+    this.#pauseMs = pauseMs;
+  }
+
+  get msLeft(): number {
+    return this.#owesPoll ? 0 : Math.max(this.#pausedUntil - now(), 0);
+  }
+
+  isShort(contexts: Contexts): boolean {
+    return contexts.length < this.#enough;
+  }
+
+  beginPoll(): void {
+    this.#owesPoll = false;
+    this.#followed = this.#finished;
+    this.#finished = new Set();
+  }
+
+  endPoll(contexts: Contexts): Flow {
+    if (contexts.length === 0) return "backlog";
+    if (!this.isShort(contexts) || contexts.some((it) => this.#followed.has(it))) {
+      this.#pausedUntil = -Infinity;
+      return "backlog";
+    }
+    this.#pausedUntil = now() + this.#pauseMs;
+    return this.#followed.size > 0 ? "late trickle" : "trickle";
+  }
+
+  endList(flow: Flow, contexts: Contexts): void {
+    if (this.#enough === 0 || flow === "late trickle") return;
+    this.#owesPoll = true;
+    for (const context of contexts) this.#finished.add(context);
+  }
+
+  interrupt(): void {
+    this.#owesPoll = true;
+  }
+}

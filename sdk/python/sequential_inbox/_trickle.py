@@ -1,0 +1,64 @@
+"""Lets a bulk consumer's workers collect messages that are released one by one (W44).
+
+A list has a fixed cost, so polling without a pause would spend the server's time on lists of one or two messages. A short
+poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at once. If that
+returns a context of the list again, the context has a backlog, and the pause ends.
+"""
+
+import math
+import threading
+import time
+from collections.abc import Sequence
+from enum import Enum, auto
+
+PAUSE_SECONDS = 0.1
+
+Contexts = Sequence[str | None]  # one for each message
+
+
+class Flow(Enum):
+    """What a poll has found."""
+
+    BACKLOG = auto()  # the broker's reader yields to it. All polls for a single-message handler count as this.
+    TRICKLE = auto()
+    LATE_TRICKLE = auto()  # a trickle in a follow-up. It gets none of its own, or there would never be a pause.
+
+
+class Trickle:
+    """A poll with fewer than `enough` messages is short. For a single-message handler, that is 0."""
+
+    def __init__(self, enough: int, pause: float) -> None:
+        self.enough, self.pause = enough, pause
+        self.lock = threading.Lock()
+        self.paused_until = -math.inf
+        self.owes_poll = False  # a put or a finished list is waiting for one, which goes before the pause
+        self.finished: set[str | None] = set()  # the contexts that the next poll follows up
+        self.followed: set[str | None] = set()  # those that the running poll does
+
+    def is_short(self, contexts: Contexts) -> bool:
+        return len(contexts) < self.enough
+
+    def begin_poll(self) -> None:
+        with self.lock:
+            self.owes_poll, self.followed, self.finished = False, self.finished, set()
+
+    def end_poll(self, contexts: Contexts) -> Flow:
+        if not contexts:
+            return Flow.BACKLOG
+        if not self.is_short(contexts) or not self.followed.isdisjoint(contexts):
+            self.paused_until = -math.inf
+            return Flow.BACKLOG
+        self.paused_until = time.monotonic() + self.pause
+        return Flow.LATE_TRICKLE if self.followed else Flow.TRICKLE
+
+    def end_list(self, flow: Flow, contexts: Contexts) -> None:
+        if self.enough and flow is not Flow.LATE_TRICKLE:
+            with self.lock:
+                self.owes_poll = True
+                self.finished.update(contexts)
+
+    def interrupt(self) -> None:
+        self.owes_poll = True
+
+    def seconds_left(self) -> float:
+        return 0 if self.owes_poll else max(self.paused_until - time.monotonic(), 0)
