@@ -57,12 +57,21 @@ fn node_outlives_a_long_rebalance() {
     world.verify();
 }
 
-/// `docs/brokers.md` advises this setting. Without it, the new partitions stay unread.
+/// Its Kafka client would leave them unread.
+#[test]
+fn node_reads_added_partitions() {
+    read_added_partitions(None);
+}
+
 #[test]
 fn node_reads_added_partitions_with_the_new_group_protocol() {
+    read_added_partitions(Some(json!({"groupProtocol": "consumer"})));
+}
+
+fn read_added_partitions(options: Option<serde_json::Value>) {
     let _servers = share_servers();
     let world = &mut World::start(&CLUSTER, Example::NODE, 0);
-    world.settings.options = Some(json!({"groupProtocol": "consumer"}));
+    world.settings.options = options;
     world.start_instance();
     world.send(60);
     world.verify();

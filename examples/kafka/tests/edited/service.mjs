@@ -1,0 +1,23 @@
+// The same as service.rs.
+
+import { readFile } from "node:fs/promises";
+import pg from "pg";
+import { Consumer } from "sequential-inbox";
+import { consume } from "sequential-inbox/kafka";
+
+async function identify(message) {
+  const { id, order, schema } = JSON.parse(message.payload);
+  if (schema) await readFile(schema);
+  return { ...message, id, context: order };
+}
+
+async function reserve(db, { id, context }) {
+  await db.query("INSERT INTO reservation (sku, message_id, order_id) VALUES (1, $1, $2)", [id, context]);
+}
+
+const { DATABASE_URL, BROKERS, TOPIC, GROUP, KAFKA_OPTIONS } = process.env;
+const pool = new pg.Pool({ connectionString: DATABASE_URL });
+const orders = new Consumer(pool, "orders", reserve, { concurrency: 4, shutdownTimeoutMs: 1000 });
+const kafka = { groupId: GROUP, bootstrapBrokers: BROKERS.split(","), ...JSON.parse(KAFKA_OPTIONS) };
+await consume(orders, kafka, TOPIC.split(","), { identify });
+await pool.end();
