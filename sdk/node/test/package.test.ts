@@ -51,7 +51,7 @@ test("the program of 0.6.0 with only its import changed", async (t) => {
   assert.deepEqual([await exit, await ledger()], [[0, null], ["evt-1", "evt-2"]]);
 });
 
-for (const file of ["0.7.0/install.cjs", ...["0.7.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"].map((it) => `${it}/program.js`)]) {
+for (const file of ["0.7.0/install.cjs", ...["0.7.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "0.13.0"].map((it) => `${it}/program.js`)]) {
   test(`the unchanged ${file}`, () => runProgram(file));
 }
 
