@@ -1,39 +1,95 @@
 // Gets a connection from the application's pool.
 
 import type { Pool, PoolClient } from "pg";
+import { DEADLINE_MS } from "./deadlines.js";
 import { log } from "./log.js";
 import type { Logger } from "./policy.js";
-import { setImmediate } from "./time.js";
+import { setImmediate, waitAtMost } from "./time.js";
 
-const watchedPools = new WeakSet<Pool>();
-const leftOpen = new WeakSet<PoolClient>();
+/** Ends each text about a connection that is already inside a transaction. */
+export const TEST_HINT = "If that transaction is a test's, give the consumer the option testPool";
+
+interface PoolState {
+  /** How often the pool has handed a connection out. */
+  acquired: number;
+  /** Whether we have closed a connection inside a transaction, and no BEGIN has succeeded since. */
+  hasClosedOpen: boolean;
+}
+
+const pools = new WeakMap<Pool, PoolState>();
+/** Whether a connection was inside a transaction when the pool last handed it out. */
+const wasOpen = new WeakMap<PoolClient, boolean | Promise<boolean>>();
+/** The status that the server has last reported. pg keeps it only since 8.21. */
+const statuses = new WeakMap<PoolClient, string>();
 
 /** Closes connections that were released inside a transaction. Our COMMIT would commit their last user's unfinished work. */
 export async function checkOut(pool: Pool, logger: Logger): Promise<PoolClient> {
-  if (!watchedPools.has(pool)) {
-    watchedPools.add(pool);
-    pool.on("connect", guardHandover);
-    pool.on("acquire", noteOpenTransaction);
-  }
+  const state = pools.get(pool) ?? watch(pool);
   // The bound is for a pool whose hook begins a transaction on each new connection.
   for (let older = pool.totalCount; ; older--) {
+    const { acquired } = state;
     const client = await pool.connect();
-    if (!leftOpen.has(client) || older === 0) return client;
-    log(logger, "sequential-inbox: closing a connection that was released to the pool inside a transaction");
+    // A fixture can replace connect(), and lend its own connection. That is not ours to close.
+    if (state.acquired === acquired && (await isInTransaction(client))) {
+      client.release();
+      throw new Error(`the pool has lent a connection inside a transaction. ${TEST_HINT}`);
+    }
+    if (!(await wasOpen.get(client)) || older === 0) return client;
+    log(logger, `sequential-inbox: closing a connection that was released to the pool inside a transaction. ${TEST_HINT}`);
+    state.hasClosedOpen = true;
     client.release(true);
+  }
+}
+
+/** A pool that shares a test's connection has no other, once checkOut() has closed that. pg's error would not say why. */
+export async function explainingBegin(pool: Pool, begin: Promise<unknown>): Promise<void> {
+  const state = pools.get(pool);
+  try {
+    await begin;
+    if (state) state.hasClosedOpen = false;
+  } catch (cause) {
+    if (!state?.hasClosedOpen) throw cause;
+    throw new Error(`BEGIN has failed after a connection inside a transaction was closed. ${TEST_HINT}`, { cause });
   }
 }
 
 /** Whether no statement is running or queued. pg's declarations lack this member, and so does pg-native. */
 export const isReady = (client: PoolClient & { readyForQuery?: boolean }): boolean => client.readyForQuery === true;
 
-/**
- * This runs before an overridden connect() can begin a transaction on purpose, say to set a tenant. A busy connection
- * may be running its last user's COMMIT. Older versions of pg have no status.
- */
-function noteOpenTransaction(client: PoolClient): void {
-  if (isReady(client) && (client.getTransactionStatus?.() ?? "I") !== "I") leftOpen.add(client);
-  else leftOpen.delete(client);
+function watch(pool: Pool): PoolState {
+  const state = { acquired: 0, hasClosedOpen: false };
+  pools.set(pool, state);
+  pool.on("connect", guardHandover);
+  // This runs before an overridden connect() can begin a transaction on purpose, say to set a tenant.
+  pool.on("acquire", (client) => {
+    state.acquired++;
+    wasOpen.set(client, isInTransaction(client));
+  });
+  return state;
+}
+
+/** A busy connection may be running its last user's COMMIT. */
+function isInTransaction(client: PoolClient): boolean | Promise<boolean> {
+  if (!isReady(client)) return false;
+  const status = client.getTransactionStatus?.() ?? statuses.get(client);
+  return status === undefined ? askForStatus(client) : status !== "I";
+}
+
+/** Costs an empty query, once for each connection. One that does not answer is closed like one inside a transaction. */
+async function askForStatus(client: PoolClient): Promise<boolean> {
+  const answer = new Promise<string>((resolve) => {
+    // pg's own listener can already pass the connection on to its next user.
+    client.connection.prependListener("readyForQuery", ({ status }: { status: string }) => {
+      statuses.set(client, status);
+      resolve(status);
+    });
+  });
+  const ignore = (): void => {};
+  client.on("error", ignore); // until its user has a listener, a lost connection would end the process
+  const isOpen = client.query("").then(() => answer).then((status) => status !== "I", () => true);
+  const hasAnswered = await waitAtMost(DEADLINE_MS, isOpen);
+  client.off("error", ignore);
+  return !hasAnswered || isOpen;
 }
 
 /**

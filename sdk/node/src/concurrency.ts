@@ -18,8 +18,9 @@ interface Entry {
 /** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
-  const concurrency = settings.concurrency > 1 && Permits.ofTasks(pool).admitCaller() ? settings.concurrency : 1;
-  const permits = concurrency === 1 ? Permits.unlimited : Permits.ofTasks(pool);
+  const permits = Permits.ofCaller(pool);
+  // The savepoints of two tasks would alternate on a test's connection.
+  const concurrency = permits === Permits.unlimited || settings.testPool ? 1 : settings.concurrency;
   // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
   const runsInTurn = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
   const groups = runsInTurn ? [entries] : groupsOf(entries);

@@ -51,13 +51,14 @@ export class Consumer {
     checkHandler(handle);
     const handleList = listHandlerOf(handle);
     this.#settings = checkedSettings(name, options, handleList !== undefined);
-    this.#database = { pool, logger: this.#settings.logger, leaseMs: this.#settings.leaseMs };
+    const { logger, leaseMs, testPool } = this.#settings;
+    this.#database = { pool, logger, leaseMs, testPool };
     this.#handle = handle;
     this.#runner = new Runner(handleList ?? ((db, [only], signal) => handle(db, only!, signal)), this.#settings);
     this.#processor = this.#newProcessor(MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
     if (this.#settings.concurrency > 1) Permits.limit(pool);
-    logLostConnections(pool, this.#settings.logger);
+    logLostConnections(pool, logger);
   }
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
@@ -65,7 +66,7 @@ export class Consumer {
     const job = this.#jobOf(delivery);
     const ofWorkers = this.#lent.get(job.message.messageId);
     if (ofWorkers) return ofWorkers.process(job);
-    const outcome = await this.#processor.process(job);
+    const outcome = await Permits.ofCaller(this.#database.pool).run(() => this.#processor.process(job));
     await this.#considerWorkers([outcome]);
     return outcome;
   }

@@ -8,7 +8,7 @@ import type { Arguments, Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
 import { interval, now } from "./time.js";
-import { isLoss, Transaction, type Database, type Modes } from "./transaction.js";
+import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
@@ -86,7 +86,12 @@ export class Inbox {
   }
 
   async putWithin(within: Within, message: Arguments): Promise<void> {
-    await runWithin(within, ...this.#statement("inbox_put", message));
+    try {
+      await runWithin(within, ...this.#statement("inbox_put", message));
+    } catch (error) {
+      noteOutdatedLibrary(error); // the caller may be a handler
+      throw error;
+    }
   }
 
   /** A payload that is text crosses the network only as text. Its bytes, in hexadecimal, would be twice as much again. */

@@ -75,7 +75,8 @@ export class Nesting {
   async #rollBack(): Promise<void> {
     const open = this.#open;
     this.#open = undefined;
-    if (open === "savepoint") await this.#client.query(`ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
+    // Without the comment, pg-transactional-tests would take this for the end of the test's transaction.
+    if (open === "savepoint") await this.#client.query(`/* nested */ ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
     else this.failure ??= new Error("the handler has rolled the inbox's transaction back");
   }
 

@@ -1,4 +1,4 @@
-// A fair semaphore for each pool, which the concurrent tasks and the workers of all its consumers share (W42). They wait
+// A fair semaphore for each pool, which the calls, the tasks and the workers of all its consumers share (W42). They wait
 // here, and not in the pool, which has a timeout. One connection stays free, or handlers that use the pool would deadlock.
 
 import { AsyncLocalStorage } from "node:async_hooks";
@@ -9,6 +9,7 @@ import { Semaphore } from "./semaphore.js";
 const callers = new AsyncLocalStorage<{ semaphore: Semaphore; isHeld: boolean }[]>();
 /** The semaphores whose holders have ever asked for a permit of another pool. */
 const callOtherPools = new WeakSet<Semaphore>();
+const NO_STOP = new AbortController().signal;
 
 /** The permits of one pool, as its tasks or its workers get them. */
 export class Permits {
@@ -26,8 +27,17 @@ export class Permits {
     this.#all.set(pool, { tasks: new Permits(shared, Infinity), workers: new Permits(shared, Math.max(shared.total - 1, 1)) });
   }
 
-  static ofTasks(pool: Pool): Permits {
-    return this.#all.get(pool)?.tasks ?? this.unlimited;
+  /**
+   * For process() and processBatch(), also if its consumer has no `concurrency`: its handler must not hold the free connection.
+   * A handler's call gets no limit if it could deadlock by waiting: for its own pool, or for one whose handlers call
+   * other pools too.
+   */
+  static ofCaller(pool: Pool): Permits {
+    const tasks = this.#all.get(pool)?.tasks;
+    const own = callers.getStore()?.filter((it) => it.isHeld).map((it) => it.semaphore) ?? [];
+    if (tasks === undefined || own.includes(tasks.#shared)) return this.unlimited;
+    for (const semaphore of own) callOtherPools.add(semaphore);
+    return own.length > 0 && callOtherPools.has(tasks.#shared) ? this.unlimited : tasks;
   }
 
   static ofWorkers(pool: Pool): Permits {
@@ -41,14 +51,6 @@ export class Permits {
 
   get total(): number {
     return this.#shared.total;
-  }
-
-  /** A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too. */
-  admitCaller(): boolean {
-    const own = callers.getStore()?.filter((it) => it.isHeld).map((it) => it.semaphore) ?? [];
-    if (own.includes(this.#shared)) return false;
-    for (const semaphore of own) callOtherPools.add(semaphore);
-    return own.length === 0 || !callOtherPools.has(this.#shared);
   }
 
   /** Waits for one permit. Returns false if `stop` is aborted during the wait. */
@@ -70,6 +72,12 @@ export class Permits {
   release(count: number): void {
     this.#shared.release(count);
     this.#quota.release(count);
+  }
+
+  /** Waits for a permit, and runs the work within it. */
+  async run<T>(work: () => Promise<T>): Promise<T> {
+    await this.take(NO_STOP);
+    return this.use(work);
   }
 
   /** Runs the work within a permit that the caller has taken, and then releases that permit. */

@@ -40,12 +40,18 @@ export interface Options extends Partial<Policy> {
   schema?: string | undefined;
   /** Gets the warnings. The default is `console`. */
   logger?: Logger | undefined;
+  /**
+   * Says that the pool's connection is inside a test's transaction, so the consumer uses savepoints and commits nothing.
+   * Deferred constraints are then not checked, and `isolation` and `concurrency` have no effect. The default is false.
+   */
+  testPool?: boolean | undefined;
 }
 
 export interface Settings extends Policy {
   name: string;
   schema: string;
   logger: Logger;
+  testPool: boolean;
   isBulk: boolean;
   batchSize: number;
   concurrency: number;
@@ -62,7 +68,7 @@ export const DEFAULT_LIST_SIZE = 500;
 export function checkedSettings(name: string, given: Options, isBulk: boolean): Settings {
   const { schema = "inbox", maxAttempts = 10, backoffMs = 10_000, leaseMs = 30_000, timeoutMs } = given;
   const { batchSize = isBulk ? DEFAULT_LIST_SIZE : 1 } = given;
-  const { concurrency = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console } = given;
+  const { concurrency = 1, pollIntervalMs = 1000, shutdownTimeoutMs, isolation, logger = console, testPool = false } = given;
   checkName("the consumer's name", name);
   checkName("schema", schema);
   checkCount("maxAttempts", maxAttempts, 2 ** 31 - 1);
@@ -77,8 +83,9 @@ export function checkedSettings(name: string, given: Options, isBulk: boolean): 
     throw new RangeError(`isolation must be one of "${ISOLATION_LEVELS.join('", "')}"`);
   }
   if (typeof logger?.warn !== "function") throw wrongType("logger", "an object with a method warn", logger);
+  if (typeof testPool !== "boolean") throw wrongType("testPool", "a boolean", testPool);
   const policy = { maxAttempts, backoffMs, leaseMs, timeoutMs, batchSize, concurrency, pollIntervalMs, shutdownTimeoutMs, isolation };
-  return { name, schema, logger, isBulk, ...policy };
+  return { name, schema, logger, testPool, isBulk, ...policy };
 }
 
 export function checkCount(name: string, value: number, max: number): void {

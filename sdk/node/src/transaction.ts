@@ -1,6 +1,6 @@
 import type { DatabaseError, Pool, PoolClient, PoolConfig, QueryResult, QueryResultRow } from "pg";
 import { cancelStatement } from "./cancel.js";
-import { checkOut, isReady } from "./checkout.js";
+import { checkOut, explainingBegin, isReady, TEST_HINT } from "./checkout.js";
 import { Commits, DEADLINE_MS, DeadlineError } from "./deadlines.js";
 import { chainOf, sqlstateOf } from "./errors.js";
 import { log } from "./log.js";
@@ -19,16 +19,40 @@ function commitFor(client: PoolClient & { connectionParameters?: PoolConfig }): 
 const refusals = new WeakSet<object>();
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
+const outdated = new WeakSet<object>();
+
+/** Without the comment, pg-transactional-tests would take the last one for the end of the test's transaction. */
+const IN_TEST = {
+  begin: "SAVEPOINT inbox_test",
+  commit: "RELEASE inbox_test",
+  rollBack: "/* nested */ ROLLBACK TO inbox_test; RELEASE inbox_test",
+};
 
 /** Whether the failure says nothing about the message, so that it uses no attempt. */
 export function isOutage(error: unknown): boolean {
   return sqlstateOf(error) === "53100" || chainOf(error).some((it) => it instanceof DeadlineError || outages.has(Object(it)));
 }
 
+/**
+ * For the error of one of the inbox's own calls. After an update of the extension, an older session's library can lack
+ * a function's symbol. A function that is not installed has the same SQLSTATE, but the parser adds a position.
+ */
+export function noteOutdatedLibrary(error: unknown): void {
+  for (const link of chainOf(error)) {
+    const { code, position, internalPosition } = Object(link);
+    if (code !== "42883" || position || internalPosition) continue;
+    outdated.add(Object(link));
+    outages.add(Object(link));
+  }
+}
+
+/** After a demotion, only a new session finds the new primary, and after an update the new library. */
+const needsNewSession = (error: unknown): boolean => sqlstateOf(error) === "25006" || chainOf(error).some((it) => outdated.has(Object(it)));
+
 /** Whether the pool or the server has given no connection. */
 export const isRefusedConnection = (error: unknown): boolean => refusals.has(Object(error));
 
-/** Whether the failed transaction's connection was dead, silent or read-only. */
+/** Whether the failed transaction's connection was dead, silent, read-only or outdated. */
 export const isLoss = (error: unknown): boolean => chainOf(error).some((it) => losses.has(Object(it)));
 
 /** What the transactions of one consumer share. */
@@ -36,6 +60,8 @@ export interface Database {
   readonly pool: Pool;
   readonly logger: Logger;
   readonly leaseMs: number;
+  /** Each transaction is only a savepoint in that of a test. */
+  readonly testPool?: boolean;
 }
 
 export interface Modes extends Pick<Policy, "isolation"> {
@@ -72,7 +98,8 @@ export class Transaction {
 
   static async connect(database: Database): Promise<Transaction> {
     try {
-      return new Transaction(database, await checkOut(database.pool, database.logger));
+      const { pool, logger, testPool } = database;
+      return new Transaction(database, await (testPool ? pool.connect() : checkOut(pool, logger)));
     } catch (error) {
       refusals.add(Object(error));
       outages.add(Object(error));
@@ -104,8 +131,8 @@ export class Transaction {
     }
   }
 
-  async #transact<T>(work: (shown: QueryResultRow[]) => Promise<T>, { isolation, isLocal = false, setUp }: Modes): Promise<T> {
-    const begin = isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`;
+  async #transact<T>(work: (shown: QueryResultRow[]) => Promise<T>, modes: Modes): Promise<T> {
+    const { isLocal = false } = modes;
     const commits = Commits.of(this.#database.pool);
     try {
       if (!isLocal) await commits.inTurn(async () => {}); // no handler should run while its COMMIT would be refused
@@ -113,9 +140,7 @@ export class Transaction {
       this.#release("released"); // the server would log a warning for a ROLLBACK
       throw error;
     }
-    await this.query(begin);
-    const settings = [isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; ");
-    const shown = settings ? await this.query(settings) : [];
+    const shown = await this.#begin(modes);
     // pg-native has no connection.
     this.client.connection?.on("readyForQuery", this.#onReady).on("errorMessage", this.#onServerError);
     const result = await work(shown);
@@ -125,14 +150,25 @@ export class Transaction {
     return result;
   }
 
+  /** In a test, the modes cannot change, and local settings would outlast the savepoint. */
+  async #begin({ isolation, isLocal, setUp }: Modes): Promise<QueryResultRow[]> {
+    const { pool, testPool } = this.#database;
+    if (testPool) return this.query(IN_TEST.begin);
+    await explainingBegin(pool, this.query(isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`));
+    const settings = [isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; ");
+    return settings ? this.query(settings) : [];
+  }
+
   /**
    * Every outcome passes through here. COMMIT raises no error if the transaction has already ended or failed, or if a
    * wrapper of the pool has turned it into the release of a savepoint.
    */
   async #commit(deadlineMs: number): Promise<void> {
+    if (this.#database.testPool) return void (await this.query(IN_TEST.commit));
     const { command } = await this.#send("COMMIT", [], deadlineMs);
     if (command === "ROLLBACK" || (this.#status !== undefined && this.#idleAnswers !== 1)) {
-      throw (this.lost ??= new Error("COMMIT has not committed: the pool must not share a connection, or wrap it in a transaction"));
+      const reason = "the pool must not share a connection, or wrap it in a transaction";
+      throw (this.lost ??= new Error(`COMMIT has not committed: ${reason}. ${TEST_HINT}`));
     }
   }
 
@@ -160,6 +196,7 @@ export class Transaction {
       // The database is read-only, or short of resources. In a handler's code, the message may be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
       if (!runsHandlersCode && /^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
+      if (!runsHandlersCode) noteOutdatedLibrary(error);
       throw silence ?? error;
     } finally {
       clearTimeout(timer);
@@ -184,9 +221,8 @@ export class Transaction {
   /** Waits for the statements that pg has queued, rolls them back too, and releases the connection. */
   async rollBack(cause: unknown): Promise<void> {
     try {
-      await this.query("ROLLBACK");
-      // After a demotion, only a new connection finds the new primary.
-      this.#release(sqlstateOf(cause) === "25006" ? "discarded" : "released");
+      await this.query(this.#database.testPool ? IN_TEST.rollBack : "ROLLBACK");
+      this.#release(needsNewSession(cause) ? "discarded" : "released");
     } catch {
       if (this.lost) this.#release("discarded");
       else await this.kill(); // after the pool's query_timeout, the statement is still running

@@ -2,6 +2,7 @@
 
 import "./mockable-timers.js";
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { test, type TestContext } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import pg from "pg";
@@ -11,11 +12,14 @@ import { book, column, connectionString, INSERT, ledger, pool } from "./support.
 
 const QUERY_TIMEOUT_MS = 777_777;
 
+/** It does not keep the transaction status. */
+const oldestPg: typeof pg = createRequire(import.meta.url)("pg-oldest");
+
 const stored = (): Promise<unknown[]> => column("SELECT idempotence_id FROM inbox.sequenced_message");
 
 /** With one connection, each later call meets the one that an earlier call has left. */
-function poolOfOne(t: TestContext, config: pg.PoolConfig = { connectionString }): pg.Pool {
-  const own = new pg.Pool({ ...config, max: 1, idleTimeoutMillis: 0 });
+function poolOfOne(t: TestContext, config: pg.PoolConfig = { connectionString }, { Pool } = pg): pg.Pool {
+  const own = new Pool({ ...config, max: 1, idleTimeoutMillis: 0 });
   t.after(() => own.end());
   return own;
 }
@@ -113,7 +117,7 @@ for (const [name, { ids, roundTrips, run }] of Object.entries(calls)) {
       const query = client.query.bind(client);
       Object.assign(client, { query: (text: string, values?: unknown[]) => query(nested[String(text).split(" ")[0]] ?? text, values) });
     });
-    await assert.rejects(run(consumerOn(own)), /COMMIT has not committed/);
+    await assert.rejects(run(consumerOn(own)), /COMMIT has not committed.* testPool/);
     assert.deepEqual([own.totalCount, await ledger(), await stored()], [0, [], []]);
   });
 
@@ -150,12 +154,23 @@ test("a connection whose last user has not awaited its COMMIT is kept", async (t
   assert.deepEqual(await ledger(), ["application", "a"]);
 });
 
-test("a pool can begin the transaction itself, to set a tenant", async (t) => {
-  const own = poolOfOne(t);
-  const connect = own.connect.bind(own);
-  t.mock.method(own, "connect", () => connect().then((it) => it.query("BEGIN; SET LOCAL app.tenant = ann").then(() => it)));
-  own.on("release", (isDiscarded) => assert(!isDiscarded));
-  const consumer = new Consumer(own, "billing", async (db) => book(db, (await db.query("SELECT current_setting('app.tenant') AS id")).rows[0]));
-  await consumer.processBatch([{ id: "a" }, { id: "b" }]);
-  assert.deepEqual(await ledger(), ["ann", "ann"]);
+for (const [version, driver] of Object.entries({ newest: pg, oldest: oldestPg })) {
+  test(`with the ${version} pg, a pool can begin the transaction itself, to set a tenant`, async (t) => {
+    const own = poolOfOne(t, undefined, driver);
+    const connect = own.connect.bind(own);
+    t.mock.method(own, "connect", () => connect().then((it) => it.query("BEGIN; SET LOCAL app.tenant = ann").then(() => it)));
+    own.on("release", (isDiscarded) => assert(!isDiscarded));
+    const consumer = new Consumer(own, "billing", async (db) => book(db, (await db.query("SELECT current_setting('app.tenant') AS id")).rows[0]));
+    await consumer.processBatch([{ id: "a" }, { id: "b" }]);
+    assert.deepEqual(await ledger(), ["ann", "ann"]);
+  });
+}
+
+test("with the oldest pg, a stranger's transaction is not committed, before the consumer's first call or after it", async (t) => {
+  const own = poolOfOne(t, undefined, oldestPg);
+  for (const id of ["a", "b"]) {
+    await own.query("BEGIN; INSERT INTO ledger (message_id) VALUES ('unfinished')");
+    assert.equal(await consumerOn(own).process({ id }), "processed");
+  }
+  assert.deepEqual(await ledger(), ["a", "b"]);
 });

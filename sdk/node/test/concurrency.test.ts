@@ -5,7 +5,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import pg from "pg";
-import { Consumer, type Delivery } from "sequential-inbox";
+import { Consumer, type Delivery, type Message } from "sequential-inbox";
 import { billing, book, connectionString, INSERT, ledger, pool, until, workUntil } from "./support.js";
 
 /** The first letter of an id is its context. */
@@ -108,6 +108,25 @@ test("in a small pool, another consumer's workers get their connections, and a h
   const outcomes = reader.processBatch(messages("a1 a2 b1 b2 c1 c2 d1 e1")).finally(() => stop.abort());
   await mail.work(2, stop.signal);
   assert.deepEqual(await outcomes, Array(8).fill("processed"));
+});
+
+test("a consumer without the option takes turns too, so that every handler gets a second connection", async (t) => {
+  const small = watchedPool(t, 3).pool;
+  const borrow = (_: unknown, { id }: Message): Promise<unknown> => small.query(INSERT, [id]);
+  const concurrent = new Consumer(small, "billing", async (db, message) => {
+    await pool.query(INSERT, ["started"]);
+    await until("EXISTS (SELECT FROM ledger WHERE message_id = 'called')");
+    await borrow(db, message);
+  }, { concurrency: 2, timeoutMs: 60_000 });
+  const first = concurrent.processBatch(messages("a1 b1"));
+  await until("count(*) = 2 FROM ledger");
+  const plain = new Consumer(small, "mail", borrow, { timeoutMs: 60_000 });
+  const others = [plain.processBatch([{ id: "c" }]), plain.process({ id: "d" })];
+  await nextTurn();
+  const inUse = small.totalCount - small.idleCount + small.waitingCount;
+  await pool.query(INSERT, ["called"]);
+  assert.equal(inUse, 2);
+  assert.deepEqual((await Promise.all([first, ...others])).flat(), Array(4).fill("processed"));
 });
 
 test("the workers of all consumers together leave a turn to the loop", async (t) => {

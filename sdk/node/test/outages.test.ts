@@ -147,3 +147,40 @@ test("a run is given back if its first message has committed as an outage began"
   await workUntil(consumer, 1, "count(*) = 13 FROM ledger");
   assert.equal(new Set(await ledger()).size, 13);
 });
+
+/**
+ * Returns a pool whose first sessions fail in one function, as after an update of the extension that has changed its
+ * symbol. The error is the server's own, for a symbol that a loaded library lacks.
+ */
+async function outdatedPool(t: TestContext, name: string): Promise<pg.Pool> {
+  await pool.query(`
+    CREATE OR REPLACE FUNCTION renamed() RETURNS void LANGUAGE c AS 'plpgsql', 'plpgsql_call_handler';
+    UPDATE pg_proc SET prosrc = 'no_such_symbol' WHERE proname = 'renamed'`);
+  const old = new Set<pg.PoolClient>();
+  const own = interceptedPool(t, (text, send, client) => (old.has(client) && text.includes(`.${name}(`) ? client.query("SELECT renamed()") : send()));
+  for (const client of await Promise.all([own.connect(), own.connect()])) old.add(client);
+  for (const client of old) client.release();
+  return own;
+}
+
+for (const name of ["inbox_poll", "inbox_take", "inbox_put", "inbox_done"]) {
+  test(`a session whose library lacks ${name} is replaced, and no message uses an attempt`, async (t) => {
+    await billing(book).put({ id: "m" });
+    const consumer: Consumer = new Consumer(await outdatedPool(t, name), "billing", async (db, { id, attempts }) => {
+      if (id === "m") await consumer.put({ id: "next" }, { within: db });
+      await book(db, { id: `${id} after ${attempts} attempts` });
+    }, { backoffMs: 0 });
+    await workUntil(consumer, 1, "(SELECT count(*) = 2 FROM ledger) OR EXISTS (SELECT FROM inbox.inbox_dead_letters)");
+    assert.deepEqual(await ledger(), ["m after 0 attempts", "next after 0 attempts"]);
+  });
+}
+
+test("a handler's own missing symbol is its failure", async (t) => {
+  const consumer = new Consumer(await outdatedPool(t, "none"), "billing", (db) => db.query("SELECT renamed()"));
+  assert.deepEqual([await consumer.process({ id: "m" }), await stored()], ["retry", [1]]);
+  assert.match(await lastError(), /no_such_symbol/);
+});
+
+test("a schema without the inbox's functions still ends the workers", async () => {
+  await assert.rejects(billing(book, { schema: "pg_catalog" }).work(1), /not installed/);
+});
