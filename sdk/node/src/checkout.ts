@@ -9,6 +9,8 @@ import { setImmediate, waitAtMost } from "./time.js";
 /** Ends each text about a connection that is already inside a transaction. */
 export const TEST_HINT = "If that transaction is a test's, give the consumer the option testPool";
 
+type Ready = { status: string };
+
 interface PoolState {
   /** How often the pool has handed a connection out. */
   acquired: number;
@@ -59,7 +61,7 @@ export const isReady = (client: PoolClient & { readyForQuery?: boolean }): boole
 function watch(pool: Pool): PoolState {
   const state = { acquired: 0, hasClosedOpen: false };
   pools.set(pool, state);
-  pool.on("connect", guardHandover);
+  pool.on("connect", guardHandover).on("connect", followStatus);
   // This runs before an overridden connect() can begin a transaction on purpose, say to set a tenant.
   pool.on("acquire", (client) => {
     state.acquired++;
@@ -75,21 +77,25 @@ function isInTransaction(client: PoolClient): boolean | Promise<boolean> {
   return status === undefined ? askForStatus(client) : status !== "I";
 }
 
-/** Costs an empty query, once for each connection. One that does not answer is closed like one inside a transaction. */
+/** For a connection that is older than watch(). One that does not answer is closed like one inside a transaction. */
 async function askForStatus(client: PoolClient): Promise<boolean> {
-  const answer = new Promise<string>((resolve) => {
-    // pg's own listener can already pass the connection on to its next user.
-    client.connection.prependListener("readyForQuery", ({ status }: { status: string }) => {
-      statuses.set(client, status);
-      resolve(status);
-    });
-  });
   const ignore = (): void => {};
   client.on("error", ignore); // until its user has a listener, a lost connection would end the process
-  const isOpen = client.query("").then(() => answer).then((status) => status !== "I", () => true);
+  followStatus(client);
+  // The next answer is that of the empty query. A later one may follow the BEGIN of an overridden connect().
+  const isOpen = new Promise<boolean>((resolve) => {
+    client.connection.once("readyForQuery", ({ status }: Ready) => resolve(status !== "I"));
+    client.query("").catch(() => resolve(true));
+  });
   const hasAnswered = await waitAtMost(DEADLINE_MS, isOpen);
   client.off("error", ignore);
   return !hasAnswered || isOpen;
+}
+
+/** The listener comes first, because pg's own can already pass the connection on. pg-native has no connection. */
+function followStatus(client: PoolClient): void {
+  statuses.set(client, "I");
+  client.connection?.prependListener("readyForQuery", ({ status }: Ready) => statuses.set(client, status));
 }
 
 /**

@@ -12,8 +12,17 @@ import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from 
  * The pool's query_timeout would abandon one COMMIT after another, each with a waiting session (W40). 0 cannot lift it.
  * Without that option, pg must start no timer, because a test's fake timers could fire it.
  */
-function commitFor(client: PoolClient & { connectionParameters?: PoolConfig }): string | { text: string; query_timeout: number } {
-  return client.connectionParameters?.query_timeout ? { text: "COMMIT", query_timeout: MAX_TIMER_MS } : "COMMIT";
+function sendCommit(client: PoolClient & { connectionParameters?: PoolConfig }): Promise<QueryResult> {
+  const parameters = client.connectionParameters;
+  const timeout = parameters?.query_timeout;
+  if (!timeout) return client.query("COMMIT");
+  const commit = { text: "COMMIT", query_timeout: MAX_TIMER_MS };
+  parameters.query_timeout = MAX_TIMER_MS; // pg 8.11 ignores that of the query
+  try {
+    return client.query(commit);
+  } finally {
+    parameters.query_timeout = timeout;
+  }
 }
 
 const refusals = new WeakSet<object>();
@@ -191,7 +200,7 @@ export class Transaction {
     try {
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
       const query = values.length > 0 ? { text, values, types: ownParsers } : text;
-      return await this.client.query<Row>(text === "COMMIT" ? commitFor(this.client) : query);
+      return await (text === "COMMIT" ? sendCommit(this.client) : this.client.query<Row>(query));
     } catch (error) {
       // The database is read-only, or short of resources. In a handler's code, the message may be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;

@@ -2,18 +2,14 @@
 
 import "./mockable-timers.js";
 import assert from "node:assert/strict";
-import { createRequire } from "node:module";
 import { test, type TestContext } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import pg from "pg";
 import { bulk, Consumer, type Outcome } from "sequential-inbox";
 import { HoldingProxy, type Held } from "./proxy.js";
-import { book, column, connectionString, INSERT, ledger, pool } from "./support.js";
+import { book, column, connectionString, drivers, INSERT, ledger, pool } from "./support.js";
 
 const QUERY_TIMEOUT_MS = 777_777;
-
-/** It does not keep the transaction status. */
-const oldestPg: typeof pg = createRequire(import.meta.url)("pg-oldest");
 
 const stored = (): Promise<unknown[]> => column("SELECT idempotence_id FROM inbox.sequenced_message");
 
@@ -154,7 +150,7 @@ test("a connection whose last user has not awaited its COMMIT is kept", async (t
   assert.deepEqual(await ledger(), ["application", "a"]);
 });
 
-for (const [version, driver] of Object.entries({ newest: pg, oldest: oldestPg })) {
+for (const [version, driver] of Object.entries(drivers)) {
   test(`with the ${version} pg, a pool can begin the transaction itself, to set a tenant`, async (t) => {
     const own = poolOfOne(t, undefined, driver);
     const connect = own.connect.bind(own);
@@ -167,7 +163,7 @@ for (const [version, driver] of Object.entries({ newest: pg, oldest: oldestPg })
 }
 
 test("with the oldest pg, a stranger's transaction is not committed, before the consumer's first call or after it", async (t) => {
-  const own = poolOfOne(t, undefined, oldestPg);
+  const own = poolOfOne(t, undefined, drivers.oldest);
   for (const id of ["a", "b"]) {
     await own.query("BEGIN; INSERT INTO ledger (message_id) VALUES ('unfinished')");
     assert.equal(await consumerOn(own).process({ id }), "processed");

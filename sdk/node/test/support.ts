@@ -5,6 +5,7 @@ import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { createRequire } from "node:module";
 import { text } from "node:stream/consumers";
 import { after, beforeEach } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -29,6 +30,9 @@ await install(pool);
 await pool.query(readFileSync("../../../../examples/setup.sql", "utf8"));
 beforeEach(() => pool.query("SELECT inbox.inbox_reset(); TRUNCATE ledger RESTART IDENTITY"));
 console.warn = () => {};
+
+/** The oldest is the first that the package's manifest allows. */
+export const drivers = { newest: pg, oldest: createRequire(import.meta.url)("pg-oldest") as typeof pg };
 
 export const INSERT = "INSERT INTO ledger (message_id) VALUES ($1)";
 
