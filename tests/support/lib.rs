@@ -74,6 +74,8 @@ pub fn start_cluster_with(install: &str) -> Cluster {
 fn start_bare_cluster() -> Cluster {
     // PgBouncer keeps the connections of all tests for a while.
     let builder = Cluster::builder().setting("max_connections", "300");
+    // Each round of autovacuum starts a process for every database, and those of finished tests pile up.
+    let builder = builder.setting("autovacuum_naptime", "10min");
     builder.fsync(false).start().expect("a server starts")
 }
 
@@ -229,10 +231,13 @@ impl Default for Database {
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
+        let start = Instant::now();
         if let Some(value) = look() {
             return value;
         }
         assert!(Instant::now() < deadline, "waited {PATIENCE:?} for {what}");
-        thread::sleep(Duration::from_millis(5));
+        // A look that opens a session would otherwise take a whole core from what it waits for.
+        let pauses = (Duration::from_millis(5), Duration::from_millis(50));
+        thread::sleep(start.elapsed().clamp(pauses.0, pauses.1));
     }
 }

@@ -31,6 +31,8 @@ pub fn start_cluster() -> Cluster {
     let cluster = Cluster::builder()
         .fsync(false)
         .setting("max_connections", "500")
+        // Each round of autovacuum starts a process for every database, and those of finished cases pile up.
+        .setting("autovacuum_naptime", "10min")
         .setting("log_line_prefix", "%d %p ")
         // For the fault `hanging_commit`.
         .setting("synchronous_standby_names", "absent")
