@@ -13,9 +13,10 @@ caller=$PWD
 
 requirements=examples/python/requirements.txt
 sources=(sdk/python client/inbox.sql LICENSE-APACHE LICENSE-MIT)
-released_programs=(tests/programs/0.{7,8,9,10,11,12}.0/python/program.py)
+released_programs=(tests/programs/0.{7,8,9,10,11,12,13}.0/python/program.py)
 pytest=pytest==9.2.0
 opentelemetry="opentelemetry-sdk==1.45.2"
+anyio=anyio==4.17.0
 tracers=(ddtrace==4.16.1 opentelemetry-instrumentation-psycopg==0.66b2)
 export PYTHONDONTWRITEBYTECODE=1
 
@@ -44,7 +45,7 @@ build() {
 }
 
 lint() {
-    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 types-psycopg2==2.9.21.20261206 "$pytest"
+    build ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.3 types-psycopg2==2.9.21.20261206 "$pytest" "$anyio"
     # Beside the examples, each of their processes would import it.
     local types=$target/lint/$opentelemetry
     [ -d "$types" ] || pip_install "$venv" --no-compile --target "$types" "$opentelemetry"
@@ -91,7 +92,7 @@ install_wheel() {
     make_venv "$folder/venv"
     # It gets the newest Django and SQLAlchemy that run on this Python. Constraints cannot have extras.
     pip_install "$folder/venv" --no-compile --constraint <(sed '/^Django\|^SQLAlchemy/d; s/\[.*\]//' "$requirements") \
-        "$pytest" "$opentelemetry" "${tracers[@]}" psycopg2-binary==2.9.13 \
+        "$pytest" "$anyio" "$opentelemetry" "${tracers[@]}" psycopg2-binary==2.9.13 \
         "$folder/sequential_inbox-$(project_version)-py3-none-any.whl[test]"
 }
 
@@ -139,8 +140,9 @@ test_programs() {
 test_other_libraries() {
     # The package uses private parts of both. Django has had a pool since 5.1.
     mapfile -t oldest < <(grep -oP '"\K(Django|SQLAlchemy\S*?)>=[0-9.]+' sdk/python/pyproject.toml | sed 's/>=/==/')
-    pip_install "$folder/venv" --no-compile "${oldest[@]}"
-    ! with_repeats || run_pytest sdk/python/tests/test_{django,interruptions,open_transactions,sqlalchemy}*.py \
+    pip_install "$folder/venv" --no-compile "${oldest[@]}" asyncpg==0.29.0 # its close() can leave the socket open
+    run_pytest sdk/python/tests/test_cancel_scopes.py -k asyncpg
+    ! with_repeats || run_pytest sdk/python/tests/test_{django,fixtures,interruptions,open_transactions,sqlalchemy}*.py \
         -k 'not pool and not psycopg2'
 
     # Django now takes psycopg2.

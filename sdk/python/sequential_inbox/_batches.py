@@ -79,8 +79,10 @@ class Batches:
         consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
         deadline, to_blame, reached = consumer._deadline(), group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
+        has_begun = False
         try:
             async with consumer._transaction(deadline, consumer.isolation) as transaction:
+                has_begun = True
                 taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group))
                 for index, job in compress(enumerate(group), taken):
                     to_blame, reached, spans[index] = [job], index + 1, consumer._span(job.message)
@@ -97,7 +99,7 @@ class Batches:
                 raise
             for span in spans.values():
                 span.end("repeated")
-            if not deadline.has_connected and group[0].is_handed_over(error):
+            if not has_begun and group[0].stays_untouched(error):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error

@@ -59,7 +59,7 @@ class Lists(Batches):
                 span.end(*endings)
                 raise
             span.end("repeated")
-            if stage is Stage.TAKE and group[0].is_handed_over(error):
+            if stage is Stage.TAKE and group[0].stays_untouched(error):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error

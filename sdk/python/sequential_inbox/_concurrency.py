@@ -32,7 +32,7 @@ class ConcurrentCall:
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
         in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
-        if not self.todo or consumer._pool_size() == 1 or not (semaphore := consumer._semaphore()).admit_caller():
+        if not self.todo or not (semaphore := semaphore_for_caller(consumer)):
             return await in_turn.run()
         if (tasks := self.count_tasks(semaphore)) > 1:
             return await self.run_side_by_side(semaphore, tasks)
@@ -128,6 +128,21 @@ class ConcurrentCall:
             while len(share) < (messages if messages >= SMALLEST or self.consumer._is_bulk() else 1):
                 share += self.todo.popleft()
         return sorted(share)
+
+
+async def deliver_in_turn(consumer: Processor[Any], job: Job) -> Outcome:
+    if not (semaphore := semaphore_for_caller(consumer)):
+        return await consumer._deliver(job)
+    with Permit(semaphore) as permit:
+        await permit.wait(consumer._style, consumer._style.event())
+        return await consumer._deliver(job)
+
+
+def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
+    """Returns None if the caller must run its messages itself, and without a permit."""
+    if consumer.test_pool or consumer._pool_size() == 1:
+        return None
+    return semaphore if (semaphore := consumer._semaphore()).admit_caller() else None
 
 
 def groups(jobs: list[Job]) -> list[list[int]]:

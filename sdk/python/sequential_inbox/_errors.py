@@ -8,6 +8,7 @@ from ._message import Message, Permanent, Postpone
 from ._values import readable
 
 READ_ONLY = "25006"
+UNDEFINED_FUNCTION = "42883"
 DISK_FULL = "53100"
 INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
@@ -22,6 +23,10 @@ log = logging.getLogger("sequential_inbox")
 
 class CommitWaits(RuntimeError):
     """An outage, but the connection is healthy."""
+
+
+class ForeignTransaction(ConnectionError):
+    """Is raised to the caller at once: a test whose transaction is gone must not go on to commit on another connection."""
 
 
 def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseException]:
@@ -54,7 +59,19 @@ def is_outage(error: BaseException) -> bool:
 
 def is_refusal(error: BaseException) -> bool:
     """Returns whether that reason is the state of the server, and not a lost connection."""
-    return (sqlstate(error) or "").startswith((READ_ONLY, INSUFFICIENT_RESOURCES)) or isinstance(error, CommitWaits)
+    is_unable = (sqlstate(error) or "").startswith((READ_ONLY, INSUFFICIENT_RESOURCES))
+    return is_unable or isinstance(error, CommitWaits) or has_outdated_library(error)
+
+
+def has_outdated_library(error: BaseException) -> bool:
+    """Returns whether the inbox's own call needs a symbol that its session's library lacks, as after an upgrade.
+
+    A function that is not installed has the same SQLSTATE, but the parser adds its position in the statement.
+    """
+    if sqlstate(error) != UNDEFINED_FUNCTION:
+        return False
+    reports = ((it.diag, "statement_position") if hasattr(it, "diag") else (it, "position") for it in causes(error))
+    return not any(getattr(report, name, None) for report, name in reports)
 
 
 def is_invalid(error: BaseException) -> bool:

@@ -3,12 +3,12 @@
 import json
 import time
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
-from ._errors import READ_ONLY, decision, describe, is_lost, lacks_character, sqlstate
+from ._errors import READ_ONLY, ForeignTransaction, decision, describe, has_outdated_library, is_lost, lacks_character, sqlstate
 from ._message import Message, Outcome, Permanent
 from ._patience import Patience
 from ._policy import Handler, Isolation
@@ -79,13 +79,16 @@ class Inbox(Transactions[Handler]):
     async def _put_alone(self, arguments: Arguments) -> None:
         await self._insist("inbox_put", arguments)
 
-    async def _lease(self, max_messages: int, max_per_context: int) -> list[Message]:
+    async def _lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
+        """`accept` runs before leases are committed, and can raise to roll them back."""
         policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
         arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
         # The subquery runs first, whatever the poll returns.
         sql = f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
         async with self._transaction(self._deadline(), is_local=True) as transaction:
             rows = await self._query(transaction, sql, arguments, self._poll_patience)
+            if rows and accept:
+                accept()
         return [to_message(*it) for it in rows]
 
     async def _give_back(self, arguments: Arguments) -> bool:
@@ -118,7 +121,7 @@ class Inbox(Transactions[Handler]):
             return (await self._call(transaction, function, arguments))[0]
 
     async def _insist(self, function: str, arguments: Arguments, settings: str = "") -> Any:
-        """Commits an idempotent call, on another connection if that from the pool is dead, silent or demoted (W29)."""
+        """Commits an idempotent call, on another connection if the pool's is dead, silent, demoted or outdated (W29)."""
         repeats, refusals, end = 0, 0, time.monotonic() + REPEAT_SECONDS
         is_give_back = settings == GIVE_BACK
         while True:
@@ -126,9 +129,12 @@ class Inbox(Transactions[Handler]):
             try:
                 async with self._transaction(deadline, RECORDING if is_give_back else None, is_give_back) as transaction:
                     return (await self._call(transaction, function, arguments, settings))[0]
+            except ForeignTransaction:
+                raise
             except Exception as error:
                 repeats, refusals = repeats + 1, refusals + (is_refused := sqlstate(error) == READ_ONLY)
-                has_hope = refusals <= MAX_READ_ONLY_REPEATS if is_refused else deadline.has_connected and is_lost(error)
+                is_replaced = (deadline.has_connected and is_lost(error)) or has_outdated_library(error)
+                has_hope = refusals <= MAX_READ_ONLY_REPEATS if is_refused else is_replaced
                 if not has_hope or repeats > MAX_REPEATS or time.monotonic() > end:
                     raise
 

@@ -1,4 +1,4 @@
-"""A fair semaphore for each pool, which the tasks of process_batch() and the workers of all its consumers share (W42).
+"""A fair semaphore for each pool, which process(), process_batch() and the workers of all its consumers share (W42).
 
 Without it, they could hold all connections, and a handler that needs a second one would wait until the pool's timeout.
 The semaphore is a queue whose first `limit` entries are granted, not counting workers beyond their own limit. A release

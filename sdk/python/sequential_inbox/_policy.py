@@ -85,6 +85,8 @@ class Policy(Generic[Handler]):
     concurrency: int = 1  # how many contexts process_batch() handles at once, each on its own connection
     isolation: Isolation | None = None  # of a handler's transaction; by default that of the connection
     schema: str = "inbox"
+    # Only for a test that lends its connection, and rolls back: the consumer then uses savepoints, and commits nothing.
+    test_pool: bool = False
 
     def __post_init__(self) -> None:
         if isinstance(self.batch_size, DefaultSize):
@@ -103,6 +105,8 @@ class Policy(Generic[Handler]):
             check_duration("shutdown_timeout", self.shutdown_timeout, timedelta(0))
         if self.isolation not in (None, *get_args(Isolation)):
             raise ValueError(f"isolation must be one of {get_args(Isolation)}, not {self.isolation!r}")
+        if not isinstance(self.test_pool, bool):  # such as "false" from the environment
+            raise wrong_type("test_pool", "a boolean", self.test_pool)
         if not callable(handle := unwrap_bulk(self.handle)):
             raise wrong_type("handle", "a function", handle)
         if inspect.isgeneratorfunction(handle) or inspect.isasyncgenfunction(handle):

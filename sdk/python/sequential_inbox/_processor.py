@@ -1,6 +1,7 @@
 """Processes, stores and polls single messages."""
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
@@ -10,6 +11,7 @@ from ._deadline import Deadline
 from ._errors import (
     DISK_FULL,
     CommitWaits,
+    ForeignTransaction,
     decision,
     got_no_connection,
     is_invalid,
@@ -57,6 +59,10 @@ class Job:
     def is_handed_over(self, error: BaseException) -> bool:
         """Returns whether this error of the inbox's own call leaves the message, untouched, to a task with a connection."""
         return self.has_other_tasks and got_no_connection(error)
+
+    def stays_untouched(self, error: BaseException) -> bool:
+        """Returns whether this error before the take is passed on, without storing the message on another connection."""
+        return self.is_handed_over(error) or isinstance(error, ForeignTransaction)
 
 
 class Stage(Enum):
@@ -112,7 +118,7 @@ class Processor(HandlerRunner[Handler]):
                     stage = Stage.COMMIT
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
-            if self._is_interruption(error) or (stage is Stage.TAKE and job.is_handed_over(error)):
+            if self._is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):
                 raise
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
@@ -142,8 +148,10 @@ class Processor(HandlerRunner[Handler]):
                 raise
             self._log(message, error, await self._record_failure(arguments, error))
 
-    async def _poll(self, max_messages: int, max_per_context: int = 1) -> list[Message]:
-        due = await self._lease(max_messages, max_per_context)
+    async def _poll(
+        self, max_messages: int, max_per_context: int = 1, accept: Callable[[], None] | None = None
+    ) -> list[Message]:
+        due = await self._lease(max_messages, max_per_context, accept)
         self._polled.update({id(it): it for it in due})
         return due
 

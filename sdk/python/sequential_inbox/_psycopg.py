@@ -17,7 +17,7 @@ from ._drivers.psycopg import Psycopg
 from ._message import Message
 from ._policy import Isolation
 from ._proxy import ConnectionProxy
-from ._transaction import Transaction, refuse_foreign_transaction, rollback_after_failed_commit
+from ._transaction import Transaction, rollback_after_failed_commit
 from ._values import wrong_type
 
 TEXT = types["text"].oid
@@ -54,16 +54,16 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         block = None
         with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
             try:
-                refuse_foreign_transaction(driver)
+                await (transaction := PsycopgTransaction(driver, deadline)).prepare(self.test_pool)
                 async with rollback_after_failed_commit(driver, deadline):
                     with driver.beginning_at(isolation), db.transaction() as block:
-                        async with PsycopgTransaction(driver, deadline) as transaction:
+                        async with transaction:
                             yield transaction
-                    if driver.in_transaction():  # the pool's `check` has begun it, so the block was a savepoint
+                    if transaction.is_uncommitted():
                         db.commit()
                 transaction.confirm_end()
             except BaseException as error:
-                if block is None:
+                if block is None and not self.test_pool:
                     db.pgconn.finish()
                     if should_drain(self.pool, error, deadline):
                         self.pool.drain()
@@ -96,15 +96,15 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         async with self.pool.connection() as db:
             try:
                 with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
-                    refuse_foreign_transaction(driver)
+                    await (transaction := PsycopgTransaction(driver, deadline)).prepare(self.test_pool)
                     async with rollback_after_failed_commit(driver, deadline):
-                        async with db.transaction() as block, PsycopgTransaction(driver, deadline) as transaction:
+                        async with db.transaction() as block, transaction:
                             yield transaction
-                        if driver.in_transaction():  # the pool's `check` has begun it, so the block was a savepoint
+                        if transaction.is_uncommitted():
                             await db.commit()
                     transaction.confirm_end()
             except BaseException as error:
-                if block is None:
+                if block is None and not self.test_pool:
                     db.pgconn.finish()
                     if should_drain(self.pool, error, deadline):
                         await self.pool.drain()
@@ -140,6 +140,18 @@ class PsycopgTransaction(Transaction):
     def __init__(self, driver: Psycopg, deadline: Deadline) -> None:
         self.driver, self.db, self.deadline = driver, driver.db, deadline
         self.proxy: ConnectionProxy | None = None
+
+    async def prepare(self, is_test: bool) -> None:
+        """Comes before psycopg's transaction(), which makes only a savepoint if one is open."""
+        if is_test:
+            await self.driver.begin(None)  # the test may not have run a statement yet
+            self.is_outermost = not self.driver.in_transaction()
+        elif self.driver.in_transaction():
+            await self.check_open_transaction()
+
+    def is_uncommitted(self) -> bool:
+        """Returns whether the pool's `check` has begun the transaction, so that the block was a savepoint."""
+        return self.is_outermost and self.driver.in_transaction()
 
     async def __aenter__(self) -> Self:
         return self

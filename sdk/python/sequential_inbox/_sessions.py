@@ -16,17 +16,18 @@ from sqlalchemy.util import greenlet_spawn
 
 from ._deadline import Deadline
 from ._drivers import driver_class
+from ._drivers.asyncpg import Asyncpg
 from ._drivers.base import Driver
 from ._errors import add_reason, log_callback
 from ._message import Message
-from ._policy import Isolation
-from ._transaction import ENDED, REVOKED, Transaction, refuse_foreign_transaction, rollback_after_failed_commit
+from ._policy import Isolation, Policy
+from ._transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
 
 T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
 
 PRIVATE_MEMBERS = {
-    "engine:Connection": ["_commit_impl", "_rollback_impl", "_transaction"],
+    "engine:Connection": ["_commit_impl", "_nested_transaction", "_rollback_impl", "_transaction"],
     "orm:SessionTransaction": ["_prepare_impl"],
     "pool:QueuePool": ["_max_overflow"],
     "pool.base:_ConnectionFairy": ["_connection_record"],
@@ -112,18 +113,23 @@ async def open_session(new_session: NewSession, connection: Connection) -> Async
 
 @asynccontextmanager
 async def begin(
-    new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None, is_required: bool
+    new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None, policy: Policy[Any]
 ) -> AsyncIterator["SqlalchemyTransaction"]:
     if not event.contains(connection.dialect, "handle_error", on_error):
         event.listen(connection.dialect, "handle_error", on_error)
-    vars(connection)["_inbox_deadline"] = deadline
     transaction = SqlalchemyTransaction(new_session, connection, deadline)
+    if policy.test_pool and (connection.in_transaction() or transaction.driver.in_transaction()):
+        transaction = Savepoint(new_session, connection := stand_in(connection), deadline)
+    vars(connection)["_inbox_deadline"] = deadline
     async with AsyncExitStack() as stack:
         stack.push_async_exit(transaction.end)
-        stack.push_async_callback(transaction.discard_unless_idle)
+        if isinstance(transaction.driver, Asyncpg):
+            stack.callback(transaction.driver.complete_close)
+        stack.push_async_callback(transaction.clean_up)
         stack.enter_context(deadline.watch(transaction.driver.cut))
         await stack.enter_async_context(rollback_after_failed_commit(transaction.driver, deadline))
-        await transaction.begin_now(isolation, is_required)  # before the session's after_begin hooks, which may run SQL
+        # This comes before the session's after_begin hooks, which may run SQL.
+        await transaction.begin_now(isolation, is_required=isolation == policy.isolation)
         transaction.loan = await stack.enter_async_context(open_session(new_session, connection))
         yield transaction
         vars(connection)["_commit_impl"] = transaction.commit
@@ -148,16 +154,20 @@ class SqlalchemyTransaction(Transaction):
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
         """After a query in a hook of the engine, changing the level fails. Only the user's own option is worth that error."""
-        refuse_foreign_transaction(self.driver)
+        if self.driver.in_transaction():  # a hook of the engine may have run a statement
+            if isolation and is_required and self.driver.can_commit():  # before the query of the check
+                await self.run(partial(self.send, f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
+            await self.check_open_transaction()
         if self.pooled.dbapi_connection.autocommit:
             await self.run(self.suspend_autocommit)
         if not self.driver.in_transaction():
             await self.driver.begin(isolation)
-        elif isolation and is_required:  # a hook of the engine has run a statement
-            await self.run(lambda: self.pooled.cursor().execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
         self.has_begun = True
 
-    async def discard_unless_idle(self) -> None:
+    def send(self, sql: str) -> None:
+        self.pooled.cursor().execute(sql)
+
+    async def clean_up(self) -> None:
         """SQLAlchemy has not seen an interrupted BEGIN, and its pool rolls back only the transactions that it knows of."""
         if self.pooled.is_valid and (not self.has_begun or self.driver.in_transaction()):
             await self.run(self.connection.invalidate)
@@ -171,11 +181,14 @@ class SqlalchemyTransaction(Transaction):
         self.pooled._connection_record.finalize_callback.append(lambda it: setattr(it, name, own))
 
     def commit(self) -> None:
-        Connection._commit_impl(self.connection)
+        self.send_commit()
         self.confirm_end()
         self.deadline.lift()  # the handler's after_commit hooks may take long
         if self.loan.message is None:
             self.isolate_hooks(self.loan.root.session.dispatch)
+
+    def send_commit(self) -> None:
+        Connection._commit_impl(self.connection)
 
     def isolate_hooks(self, dispatch: Any) -> None:
         """SQLAlchemy stops at the first after_commit hook that fails, but those of a list may belong to other messages."""
@@ -228,7 +241,7 @@ class SqlalchemyTransaction(Transaction):
     def revoke(self, loan: Loan) -> None:
         loan.is_revoked = True
         if self.batch:  # from now on, the end of that session only runs its hooks
-            vars(loan.connection).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)
+            disarm(loan.connection)
 
     async def end(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
         """Lets each session of a batch end as the transaction has. It only logs the error of a hook after the commit."""
@@ -252,3 +265,33 @@ class SqlalchemyTransaction(Transaction):
             return
         await self.driver.disconnect()
         await self.run(self.connection.invalidate)
+
+
+class Savepoint(SqlalchemyTransaction):
+    """Takes the place of the transaction within that of a test. Its Connection is a stand_in()."""
+
+    is_outermost = False
+
+    async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
+        await self.run(partial(self.send, "SAVEPOINT sequential_inbox"))
+        self.has_begun = True
+
+    def send_commit(self) -> None:
+        self.send("RELEASE sequential_inbox")
+
+    async def clean_up(self) -> None:
+        if self.has_begun and not self.has_ended and self.pooled.is_valid:
+            await self.run(partial(self.send, "ROLLBACK TO sequential_inbox"))
+            await self.run(self.send_commit)
+
+
+def stand_in(connection: Connection) -> Connection:
+    """Returns a copy whose sessions believe that they begin and end the transaction. The test's own stays as it is."""
+    connection = copy(connection)
+    connection._transaction = connection._nested_transaction = None
+    disarm(connection)
+    return connection
+
+
+def disarm(connection: Connection) -> None:
+    vars(connection).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from ._deadline import Deadline
 from ._drivers.base import Driver
-from ._errors import NO_CONNECTION, READ_ONLY, add_reason, is_lost, sqlstate
+from ._errors import NO_CONNECTION, READ_ONLY, ForeignTransaction, add_reason, has_outdated_library, is_lost, sqlstate
 from ._message import Message
 from ._patience import Patience, commits_of
 from ._permits import Semaphore, semaphore_of
@@ -18,8 +18,12 @@ Arguments = Mapping[str, object]
 
 REVOKED = "the handler has ended, so its connection can no longer be used"
 ENDED = "the inbox's transaction or its session has ended: a handler must not commit or roll back, but it can use savepoints"
-FOREIGN = "the pool has handed out a connection inside a transaction that the inbox cannot commit"
+FOREIGN = (
+    "the pool's connection was inside a transaction that the inbox must not commit, and is now closed: "
+    "if that is a test's, give the consumer test_pool=True"
+)
 NOT_COMMITTED = "the transaction was not committed: a handler or hook may have left a savepoint open, or closed the connection"
+HAS_WRITTEN = "SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL"
 
 
 class Transaction(ABC):
@@ -45,21 +49,20 @@ class Transaction(ABC):
         """Returns false if the driver knows, without asking the server, that a handler has ended or aborted it."""
         return self.driver.is_intact()
 
+    async def check_open_transaction(self) -> None:
+        """A hook of the pool that runs a statement begins one at each checkout. One that has written is somebody else's."""
+        if not self.driver.can_commit() or (await self.query(HAS_WRITTEN, {}))[0][0]:
+            raise ForeignTransaction(FOREIGN)
+
     def confirm_end(self) -> None:
         """Follows the commit, which may only have released a savepoint. Call it before others can use the connection."""
-        if self.driver.in_transaction():
+        if self.is_outermost and self.driver.in_transaction():
             raise ConnectionError(NOT_COMMITTED)
         self.has_ended = True
 
     @abstractmethod
     async def abort(self) -> None:
         """Cancels the running statement and closes the connection, even while the handler is using it."""
-
-
-def refuse_foreign_transaction(driver: Driver) -> None:
-    """Not every open transaction is refused, because a hook of the pool that runs a statement begins one at each checkout."""
-    if driver.in_transaction() and not driver.can_commit():
-        raise ConnectionError(FOREIGN)
 
 
 @asynccontextmanager
@@ -92,7 +95,7 @@ class Transactions(Policy[Handler], ABC):
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
         It has the deadline watch the connection, commits within rollback_after_failed_commit(), and calls confirm_end().
-        It never leaves the connection to its next user inside the transaction.
+        It never leaves the connection to its next user inside the transaction. In that of a test, it makes a savepoint.
         """
 
     def _semaphore(self) -> Semaphore:
@@ -109,7 +112,7 @@ class Transactions(Policy[Handler], ABC):
     async def _transaction(
         self, deadline: Deadline, isolation: Isolation | None = None, is_local: bool = False
     ) -> AsyncIterator[Transaction]:
-        """Ends without an error only if the top-level transaction has committed, except in a TestCase of Django (W5).
+        """Ends without an error only if the top-level transaction has committed, except in that of a test (W5).
 
         It raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback.
         """
@@ -122,7 +125,7 @@ class Transactions(Policy[Handler], ABC):
                     yield transaction
                     if not transaction.is_intact():  # psycopg and Django would skip the COMMIT in silence
                         raise ConnectionError(NOT_COMMITTED)
-                    is_trial = commits is not None and await commits.await_turn(self._style, takes_it=True)
+                    is_trial = commits and transaction.is_outermost and await commits.await_turn(self._style, takes_it=True)
                 except BaseException as error:
                     failure = error
                     deadline.expect_rollback()
@@ -130,7 +133,8 @@ class Transactions(Policy[Handler], ABC):
                     if sqlstate(error) == READ_ONLY:  # a demoted primary: only a new connection finds its successor
                         await transaction.abort()
                     raise
-                deadline.expect_commit(transaction.driver, commits, is_trial)
+                if transaction.is_outermost:
+                    deadline.expect_commit(transaction.driver, commits, bool(is_trial))
         except Exception as error:
             if not deadline.has_connected and (sqlstate(error) or is_lost(error)):
                 error.add_note(NO_CONNECTION)
@@ -148,7 +152,12 @@ class Transactions(Policy[Handler], ABC):
     ) -> Sequence[Sequence[Any]]:
         """Without patience, it must be answered promptly."""
         transaction.deadline.expect_answer(patience, transaction.driver)
-        rows = await transaction.query(sql, values)
+        try:
+            rows = await transaction.query(sql, values)
+        except Exception as error:
+            if has_outdated_library(error):  # only a new session loads the new one
+                await transaction.abort()
+            raise
         transaction.deadline.expect_answer()
         if patience:
             patience.misses = 0

@@ -61,6 +61,7 @@ class Workers:
         self.had_result = True
         self.has_failed = False
         self.has_name = False
+        self.has_leases = False  # from before a poll's COMMIT until its messages are with the workers
 
     def is_alive(self) -> bool:
         """The workers without an overdue handler may be waiting for the connections that those handlers hold (W33)."""
@@ -73,6 +74,10 @@ class Workers:
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
+
+    def holds_messages(self) -> bool:
+        """Looks at the places in the order in which a message passes through them."""
+        return self.has_leases or bool(self.workers or self.leases.owed)
 
     async def run(self) -> None:
         """Leaves all SQL to other threads or tasks, so that nothing delays the shutdown_timeout (W32)."""
@@ -95,8 +100,8 @@ class Workers:
             return
         for worker in self.workers.copy():
             worker.cancel()
-        # Cancelled workers give their messages back. The poller may be waiting for a connection, and has none.
-        await self.wait_until(lambda: poller.done() or not (self.workers or self.leases.owed), ended, PROMPT_SECONDS)
+        # Cancelled workers give their messages back. A poller without leases may be waiting for a connection or a lock.
+        await self.wait_until(lambda: poller.done() or not self.holds_messages(), ended, PROMPT_SECONDS)
         poller.cancel()
         for permit in self.permits.copy():  # a thread cannot be cancelled, and may hang in its poll
             permit.release()
@@ -122,6 +127,7 @@ class Workers:
                     self.release_permits()
                 elif gate.enter(self):
                     await self.dispatch(start)
+                    self.has_leases = False
                     self.release_permits()
                 else:
                     self.release_permits()
@@ -198,17 +204,25 @@ class Workers:
         try:
             if not self.has_name:
                 await self.hold_name()
-            due = await self.consumer._poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN))
+            due = await self.consumer._poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN), self.accept_leases)
             return [self.consumer._prepare(it) for it in due]
+        except Cancelled:
+            return []
         except NameInUse:
             raise
         except Exception as error:
-            if sqlstate(error) in NOT_INSTALLED:
+            if sqlstate(error) in NOT_INSTALLED and not is_outage(error):
                 raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
             if sqlstate(error) == NOT_ALLOWED and not is_outage(error):  # a refused login has it too
                 raise RuntimeError(f"the role may not poll the inbox in the schema {self.consumer.schema!r}") from error
             log.warning("%s: cannot poll: %r", self.consumer.name, error)
             return None
+
+    def accept_leases(self) -> None:
+        """Sets the flag before it looks, so that shut_down() either waits for these leases, or they are rolled back."""
+        self.has_leases = True
+        if self.is_stopping():
+            raise Cancelled
 
     async def hold_name(self) -> None:
         consumer = self.consumer

@@ -62,7 +62,7 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
 
         Otherwise it commits at once, on a second connection if you are in an atomic block.
         """
-        with _outside_atomic() if within is None else nullcontext():
+        with _outside_atomic(self.test_pool) if within is None else nullcontext():
             super().put(message, within=within)
 
     def work(self, concurrency: int = 4, stop: Event | None = None) -> None:
@@ -99,18 +99,17 @@ class Consumer(Blocking[Callable[[_message.Message], object]]):
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
             with _as_a_request(), deadline.watch(lambda cancels: _driver(db).cut(cancels)), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
-                atomic.enter_context(transaction.atomic(durable=True))
+                atomic.enter_context(transaction.atomic(durable=not self.test_pool))
                 own = _DjangoTransaction(db, atomic, deadline, is_outermost)
-                if is_outermost:  # otherwise, this is a savepoint in a TestCase
+                if is_outermost:  # otherwise, this is a savepoint in the transaction of a test
                     db.on_commit(own.confirm_end)
                     db.on_commit(deadline.lift)  # the handler's callbacks may take long
                     await own.driver.begin(isolation)
                 elif isolation and isolation == self.isolation:
                     _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
                 yield own
-                if is_outermost:  # a ROLLBACK would end the transaction of the TestCase
-                    async with rollback_after_failed_commit(own.driver, deadline):
-                        atomic.close()
+                async with rollback_after_failed_commit(own.driver, deadline):
+                    atomic.close()
         finally:
             if own and own.is_left_open():
                 await own.abort()
@@ -247,7 +246,9 @@ def _as_a_request() -> Iterator[None]:
         clean_up()
 
 
-def _outside_atomic() -> AbstractContextManager[object]:
+def _outside_atomic(is_test_pool: bool) -> AbstractContextManager[object]:
+    if is_test_pool:
+        return nullcontext()
     if _in_test_case():
         # A second connection would commit, and wait for the test's locks. This block is one that durable=True accepts.
         block: Any = transaction.atomic()

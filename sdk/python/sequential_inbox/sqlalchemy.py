@@ -54,7 +54,7 @@ class Consumer(Blocking[Callable[[Session, _message.Message], object]], _WithEng
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
         with engine.connect() as connection:
-            async with begin(new_session, connection, deadline, isolation, isolation == self.isolation) as transaction:
+            async with begin(new_session, connection, deadline, isolation, self) as transaction:
                 yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -80,10 +80,7 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         engine, new_session = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
-        async with (
-            engine.connect() as it,
-            begin(new_session, it.sync_connection, deadline, isolation, isolation == self.isolation) as transaction,
-        ):
+        async with engine.connect() as it, begin(new_session, it.sync_connection, deadline, isolation, self) as transaction:
             yield transaction
 
     async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:

@@ -10,7 +10,7 @@ from sequential_inbox import Message
 from sqlalchemy import event
 
 from stacks import NAMES, SQLALCHEMY, Stack, settled, started
-from support import ledger, messages, stored, value
+from support import BOOK, HAS_PSYCOPG, ledger, messages, stored
 
 POOLS = [it for it in NAMES if "pool" in it]
 
@@ -86,8 +86,19 @@ def test_a_connection_in_a_block_of_its_last_user_is_discarded(name: str) -> Non
 
     with started(name) as stack:
         _block = stack.run(leave_open())  # it would end if it were collected
-        assert stack.run(stack.consumer("plain", stack.book).process(Message("m"))) == "postponed"
-        assert value("SELECT attempts FROM inbox.inbox_messages") == 0
+        with raises(ConnectionError, match="inside a transaction"):
+            stack.run(stack.consumer("plain", stack.book).process(Message("m")))
+        assert stored() == []
+        check_commits(stack)
+
+
+@mark.parametrize("name", ["psycopg2"] + ["psycopg"] * HAS_PSYCOPG)
+def test_the_unfinished_writes_of_the_last_user_are_not_committed(name: str) -> None:
+    with started(name, pool_reset_on_return=None) as stack:
+        (db := stack.source.raw_connection()).cursor().execute(BOOK, ["stranger"])
+        db.close()
+        with raises(ConnectionError, match="inside a transaction"):
+            stack.consumer("plain", stack.book).process(Message("m"))
         check_commits(stack)
 
 

@@ -153,6 +153,25 @@ def test_idle_workers_leave_the_tasks_all_connections_but_one() -> None:
     assert len(threads) == 3 and not consumer._semaphore().queue
 
 
+@mark.parametrize("name", ["pool", "async_pool"])
+@mark.parametrize("call", ["process", "process_batch"])
+def test_a_consumer_without_concurrency_leaves_the_spare_connection_too(name: str, call: str) -> None:
+    async def receive() -> None:
+        consumer = stack.consumer("plain", stack.book)
+        await settled(consumer.process(Message("a")) if call == "process" else consumer.process_batch(messages("a")))
+
+    async def release() -> None:
+        await stack.until(lambda: len(semaphore.queue) == 3 or ledger())
+        assert ledger() == []
+        busy[0].release()
+
+    with started(name, 3) as stack:
+        semaphore = stack.consumer("other", stack.book, concurrency=16)._semaphore()
+        busy = [Permit(semaphore), Permit(semaphore)]
+        stack.run_together(receive(), release())
+    assert (ledger(), list(semaphore.queue)) == (["a"], busy[1:])
+
+
 def test_without_concurrency_the_workers_can_use_all_connections() -> None:
     async def handle(db: Any, message: Message) -> None:
         try:

@@ -69,5 +69,13 @@ class Asyncpg:
         self.adapter._transaction = SimpleNamespace(commit=commit, rollback=transaction.rollback)
         return lambda: None
 
+    def complete_close(self) -> None:
+        """Awaits nothing, because a cancel scope of anyio cancels each await.
+
+        Before version 0.32, a cancelled close() can leave the socket open, and the session would keep its locks.
+        """
+        if self.db.is_closed() and not self.db._transport.is_closing():
+            self.db._transport.abort()
+
     async def disconnect(self) -> None:
         """asyncpg cancels the statement when it is closed."""
