@@ -21,6 +21,7 @@ mod error;
 mod lock;
 mod message;
 mod name;
+mod parse;
 mod text;
 mod verdict;
 

@@ -1,6 +1,6 @@
 //! A message on its way through the processor.
 
-use super::{failure::Failure, search::Marks};
+use super::{failure::Failure, marks::Marks};
 use crate::{
     inbox::{delivery::Delivery, protocol::Polled},
     message::Message,

@@ -1,9 +1,6 @@
 //! Splits a bulk handler's failed list until the bad message is alone (W43).
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use tokio::time::error::Elapsed;
 use tracing::warn;
@@ -11,6 +8,7 @@ use tracing::warn;
 use super::{
     failure::{Failure, Kind},
     job::Job,
+    marks::Search,
     outcome::Outcome,
     policy::Policy,
     shared::Shared,
@@ -23,27 +21,6 @@ const PARTS: usize = 8;
 /// After so many hints, a list is also split into [`PARTS`], which allows one more. Each hint repeats the rest of
 /// its list, so without a limit, 500 bad messages would cost 125,000 takes. They cost 3,900, and 2,000 without hints.
 const MOST_HINTS: u8 = 2;
-
-/// What the failed lists of a job have left on it.
-#[derive(Debug, Default)]
-pub(crate) struct Marks {
-    /// Whether the job is the last of a part.
-    pub(crate) ends_part: bool,
-    has_met_outage: bool,
-    /// The hints that count towards [`MOST_HINTS`].
-    hints: u8,
-    /// The search of the latest list.
-    search: Option<Arc<Search>>,
-}
-
-/// Shows whether a failed list had a bad message at all.
-#[derive(Debug)]
-struct Search {
-    /// The SQLSTATE or the kind of the error. Its text could quote a payload.
-    reason: String,
-    /// How many messages have not succeeded since.
-    left: AtomicUsize,
-}
 
 /// Marks the parts of a failed list.
 pub(super) fn split(list: &mut [Job<'_>], error: &Error) {
