@@ -6,8 +6,9 @@ use futures_util::future::BoxFuture;
 
 use crate::error::Error;
 
+pub(crate) mod echo;
 #[cfg(feature = "sqlx")]
-pub(crate) mod sqlx;
+mod sqlx;
 #[cfg(feature = "sync")]
 pub(crate) mod sync;
 #[cfg(feature = "tokio-postgres")]
@@ -76,12 +77,16 @@ pub trait Driver: Send + 'static {
     #[doc(hidden)]
     fn handle<'t>(transaction: &'t mut Self::Transaction<'_>) -> Self::Handle<'t>;
 
-    /// Runs the statements that must succeed before COMMIT.
+    /// Runs statements in one request, and returns the text in their last row, for `echo::check`.
     #[doc(hidden)]
-    fn check<'t>(
+    fn echo<'t>(
         transaction: &'t mut Self::Transaction<'_>,
         sql: String,
-    ) -> BoxFuture<'t, Result<(), Error>>;
+    ) -> BoxFuture<'t, Result<Option<String>, Error>>;
+
+    /// Does the same without a transaction, for `echo::probe`.
+    #[doc(hidden)]
+    fn probe(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
     #[doc(hidden)]
     fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>>;

@@ -73,8 +73,11 @@ pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Drive
 mod for_sqlx {
     use sqlx::{Connection, PgConnection, PgPool, Postgres, pool::PoolConnection};
 
-    use super::{BoxFuture, Connected, Pool};
-    use crate::{driver::sqlx::probe, error::Error, processing::connection::Pooled};
+    use super::{BoxFuture, Connected, Duration, Pool};
+    use crate::{
+        error::Error,
+        processing::connection::{Pooled, release_after_probe},
+    };
 
     impl Pool for PgPool {
         type Driver = PgConnection;
@@ -105,22 +108,9 @@ mod for_sqlx {
             Connection::is_in_transaction(&**self)
         }
 
-        fn probe(&mut self) -> BoxFuture<'_, Result<(), Error>> {
-            Box::pin(probe(self))
-        }
-
-        /// Like the pool's own ping, this keeps the connection's slot while its last statement runs. If it were
-        /// closed at once, cancelled calls could fill the server with waiting sessions.
-        fn release_after_probe(mut self: Box<Self>) {
-            if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-                runtime.spawn(async move {
-                    if self.probe().await.is_err() {
-                        Pooled::close(self);
-                    }
-                });
-            } else {
-                Pooled::close(self);
-            }
+        /// The pool's own ping has no limit either.
+        fn release_unchecked(self: Box<Self>) {
+            release_after_probe(self, Duration::MAX);
         }
     }
 }
@@ -131,7 +121,11 @@ mod for_deadpool {
     use tokio_postgres::Client;
 
     use super::{BoxFuture, Connected, Pool};
-    use crate::{error::Error, processing::connection::Pooled};
+    use crate::{
+        deadline::DEADLINE,
+        error::Error,
+        processing::connection::{Pooled, release_after_probe},
+    };
 
     impl Pool for deadpool_postgres::Pool {
         type Driver = Client;
@@ -157,6 +151,14 @@ mod for_deadpool {
         fn close(self: Box<Self>) {
             drop(Self::take(*self));
         }
+
+        fn is_in_transaction(&self) -> bool {
+            false
+        }
+
+        fn release_unchecked(self: Box<Self>) {
+            release_after_probe(self, DEADLINE);
+        }
     }
 }
 
@@ -166,7 +168,11 @@ mod for_bb8 {
     use tokio_postgres::Client;
 
     use super::{BoxFuture, Connected, Driver, Pool};
-    use crate::{error::Error, processing::connection::Pooled};
+    use crate::{
+        deadline::DEADLINE,
+        error::Error,
+        processing::connection::{Pooled, release_after_probe},
+    };
 
     impl<M: ManageConnection<Connection = Client, Error = tokio_postgres::Error>> Pool
         for bb8::Pool<M>
@@ -193,6 +199,14 @@ mod for_bb8 {
 
         fn close(mut self: Box<Self>) {
             Driver::close(&mut **self);
+        }
+
+        fn is_in_transaction(&self) -> bool {
+            false
+        }
+
+        fn release_unchecked(self: Box<Self>) {
+            release_after_probe(self, DEADLINE);
         }
     }
 }

@@ -5,7 +5,7 @@ use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
-use super::{Driver, Executor, Isolation, Row, Value};
+use super::{Driver, Executor, Isolation, Row, Value, echo};
 use crate::{
     deadline::{DEADLINE, within},
     error::{Error, sqlstate_in},
@@ -78,11 +78,21 @@ impl Driver for PgConnection {
         transaction
     }
 
-    fn check<'t>(
+    fn echo<'t>(
         transaction: &'t mut Self::Transaction<'_>,
         sql: String,
-    ) -> BoxFuture<'t, Result<(), Error>> {
-        Box::pin(async move { run_with_echo(transaction, &sql, "inbox_check").await })
+    ) -> BoxFuture<'t, Result<Option<String>, Error>> {
+        Self::probe(transaction, sql)
+    }
+
+    fn probe(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>> {
+        Box::pin(async move {
+            let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(self).await;
+            Ok(rows
+                .map_err(Error::database)?
+                .last()
+                .and_then(|it| it.try_get(0).ok()))
+        })
     }
 
     fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
@@ -104,7 +114,7 @@ impl Driver for PgConnection {
                 return transaction.flush().await.map_err(Error::database);
             }
             skip_abandoned_answers(&mut transaction).await;
-            let checked = Self::check(&mut transaction, check).await;
+            let checked = echo::check::<Self>(&mut transaction, &check).await;
             checked.and(transaction.rollback().await.map_err(Error::database))
         })
     }
@@ -126,27 +136,6 @@ impl Driver for PgConnection {
 
     /// sqlx cannot close a borrowed connection, but its pool only takes one back that has answered a ping.
     fn close(&mut self) {}
-}
-
-/// Runs statements, and fails unless the answer is theirs, which a last column with this name shows.
-///
-/// sqlx does not count the answer of a COPY. If one is dropped halfway, it reads every later answer one statement late,
-/// also that of the pool's ping, and would report a COMMIT as a success before the server has run it.
-async fn run_with_echo(connection: &mut PgConnection, sql: &str, name: &str) -> Result<(), Error> {
-    let query = sqlx::raw_sql(AssertSqlSafe(format!("{sql}; SELECT 1 AS {name}")));
-    let rows = query.fetch_all(connection).await.map_err(Error::database)?;
-    match rows.last() {
-        Some(row) if row.try_column(name).is_ok() => Ok(()),
-        _ => Err(Error::database("the handler has left a COPY unfinished")),
-    }
-}
-
-/// Fails unless the connection is outside a transaction, and reads its own answers.
-pub(crate) async fn probe(connection: &mut PgConnection) -> Result<(), Error> {
-    if connection.is_in_transaction() {
-        return Err(Error::database("the handler has left a savepoint open"));
-    }
-    run_with_echo(connection, "", "inbox_probe").await
 }
 
 /// Sends what sqlx has queued. If a handler has called `begin()` in an aborted transaction, that is a rollback to the

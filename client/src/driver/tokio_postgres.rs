@@ -5,7 +5,7 @@ use std::mem;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::{io, task::unconstrained};
 use tokio_postgres::{
-    Client, Config, IsolationLevel, NoTls, Transaction,
+    Client, Config, IsolationLevel, NoTls, SimpleQueryMessage, Transaction,
     types::{ToSql, Type},
 };
 
@@ -90,15 +90,25 @@ impl Driver for Client {
         transaction
     }
 
-    fn check<'t>(
+    fn echo<'t>(
         transaction: &'t mut Self::Transaction<'_>,
         sql: String,
-    ) -> BoxFuture<'t, Result<(), Error>> {
+    ) -> BoxFuture<'t, Result<Option<String>, Error>> {
         Box::pin(async move {
             transaction
-                .batch_execute(&sql)
+                .simple_query(&sql)
                 .await
+                .map(last_text)
                 .map_err(Error::at_commit)
+        })
+    }
+
+    fn probe(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>> {
+        Box::pin(async move {
+            self.simple_query(&sql)
+                .await
+                .map(last_text)
+                .map_err(Error::database)
         })
     }
 
@@ -150,4 +160,12 @@ impl Driver for Client {
             *self = closed;
         }
     }
+}
+
+fn last_text(answer: Vec<SimpleQueryMessage>) -> Option<String> {
+    let last = answer.iter().rev().find_map(|it| match it {
+        SimpleQueryMessage::Row(row) => Some(row),
+        _ => None,
+    });
+    Some(last?.try_get(0).ok()??.to_owned())
 }

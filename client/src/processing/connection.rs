@@ -3,11 +3,9 @@
 
 use std::mem;
 
-use futures_util::future::BoxFuture;
-
 use crate::{
     deadline::{DEADLINE, within},
-    driver::Driver,
+    driver::{Driver, echo},
     error::Error,
     inbox::session::{self, Session},
 };
@@ -22,17 +20,35 @@ pub trait Pooled<D>: Send {
 
     /// Whether the driver would make a savepoint of the next transaction, whose commit commits nothing.
     /// tokio-postgres always sends a real BEGIN and COMMIT.
-    fn is_in_transaction(&self) -> bool {
-        false
-    }
+    fn is_in_transaction(&self) -> bool;
 
-    /// Fails if a handler that did not finish has left the connection unusable.
-    fn probe(&mut self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
+    /// Gives it back if a call is dropped while a handler may have used it.
+    fn release_unchecked(self: Box<Self>);
+}
 
-    /// Runs [`probe`](Self::probe) in the background, before the pool can hand the connection out again.
-    fn release_after_probe(self: Box<Self>) {}
+/// Fails if a handler that did not finish has left the connection unusable.
+async fn probe<D: Driver>(connection: &mut (dyn Pooled<D> + '_)) -> Result<(), Error> {
+    if connection.is_in_transaction() {
+        return Err(Error::database("the handler has left a savepoint open"));
+    }
+    echo::probe(connection.driver()).await
+}
+
+/// Probes a connection in the background, before the pool can hand it out again. It keeps its slot while its last
+/// statement runs, up to the limit. If it were closed at once, cancelled calls could fill the server with waiting sessions.
+#[cfg(any(feature = "sqlx", feature = "deadpool", feature = "bb8"))]
+pub(crate) fn release_after_probe<D: Driver>(
+    mut connection: Box<dyn Pooled<D>>,
+    limit: std::time::Duration,
+) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        return connection.close();
+    };
+    runtime.spawn(async move {
+        if within(limit, probe(&mut *connection)).await.is_err() {
+            connection.close();
+        }
+    });
 }
 
 /// What the future `G` of a [`Slot`] returns.
@@ -52,7 +68,7 @@ pub(crate) struct Slot<'r, D, G> {
 impl<D, G> Drop for Slot<'_, D, G> {
     fn drop(&mut self) {
         if let Some(connection) = self.current.take_if(|_| self.is_lent) {
-            connection.release_after_probe();
+            connection.release_unchecked();
         }
     }
 }
@@ -109,7 +125,7 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
             self.close();
         }
         if let Some(connection) = self.current.as_mut().filter(|_| self.is_lent)
-            && within(DEADLINE, connection.probe()).await.is_err()
+            && within(DEADLINE, probe(&mut **connection)).await.is_err()
         {
             self.close();
         }

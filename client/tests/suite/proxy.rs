@@ -3,8 +3,10 @@
 use std::{
     mem,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
+use bb8_postgres::PostgresConnectionManager;
 use deadpool_postgres::{Manager, Pool};
 use inbox_test_support::cluster;
 use sqlx::{
@@ -18,10 +20,13 @@ use tokio::{
         tcp::{ReadHalf, WriteHalf},
     },
     sync::oneshot,
+    time::sleep,
 };
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::{drivers::sqlx_options, setting::Inbox};
+
+pub type Bb8 = bb8::Pool<PostgresConnectionManager<NoTls>>;
 
 #[derive(Default)]
 pub struct Traffic {
@@ -39,7 +44,16 @@ pub type Held = oneshot::Sender<()>;
 struct State {
     traffic: Traffic,
     has_answered: bool,
-    hold: Option<(usize, oneshot::Sender<Held>)>,
+    /// How many answers were complete, including that of a login.
+    answers: usize,
+    delay: Duration,
+    hold: Option<(Moment, oneshot::Sender<Held>)>,
+}
+
+#[derive(PartialEq)]
+enum Moment {
+    RoundTrip(usize),
+    Answer(usize),
 }
 
 pub struct Proxy<'i> {
@@ -61,6 +75,13 @@ impl<'i> Proxy<'i> {
         Self { inbox, port, state }
     }
 
+    /// Makes each answer take this long, so that the client has sent all that it can before the next one arrives.
+    pub async fn with_delay(inbox: &'i Inbox, delay: Duration) -> Self {
+        let proxy = Self::start(inbox).await;
+        proxy.state.lock().unwrap().delay = delay;
+        proxy
+    }
+
     /// Returns the traffic since the last call.
     pub fn traffic(&self) -> Traffic {
         mem::take(&mut self.state.lock().unwrap().traffic)
@@ -68,8 +89,17 @@ impl<'i> Proxy<'i> {
 
     /// Holds the answer of this round trip when it comes.
     pub fn hold(&self, round_trip: usize) -> oneshot::Receiver<Held> {
+        self.hold_at(Moment::RoundTrip(round_trip))
+    }
+
+    /// Holds what follows so many answers. A round trip has several if the client does not wait for each.
+    pub fn hold_answer(&self, number: usize) -> oneshot::Receiver<Held> {
+        self.hold_at(Moment::Answer(number))
+    }
+
+    fn hold_at(&self, moment: Moment) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
-        self.state.lock().unwrap().hold = Some((round_trip, sender));
+        self.state.lock().unwrap().hold = Some((moment, sender));
         receiver
     }
 
@@ -90,12 +120,19 @@ impl<'i> Proxy<'i> {
         client
     }
 
-    /// Returns a pool of one connection, as does [`sqlx_pool`](Self::sqlx_pool).
+    /// Returns a pool of one connection, as do the next two.
     pub fn deadpool(&self) -> Pool {
         Pool::builder(Manager::new(self.config(), NoTls))
             .max_size(1)
             .build()
             .unwrap()
+    }
+
+    pub fn bb8(&self) -> Bb8 {
+        Bb8::builder()
+            .max_size(1)
+            .test_on_check_out(false)
+            .build_unchecked(PostgresConnectionManager::new(self.config(), NoTls))
     }
 
     pub fn sqlx_pool(&self) -> PgPool {
@@ -149,11 +186,16 @@ async fn relay_answers(
         let (kind, length) = (from.read_u8().await?, from.read_u32().await?);
         let mut body = vec![0; length as usize - 4];
         from.read_exact(&mut body).await?;
-        let hold = {
+        let (hold, delay) = {
             let state = &mut *state.lock().unwrap();
             state.has_answered = true;
             state.traffic.requests += usize::from(kind == READY_FOR_QUERY && !is_rollback);
-            state.hold.take_if(|it| it.0 == state.traffic.round_trips)
+            let now = [
+                Moment::RoundTrip(state.traffic.round_trips),
+                Moment::Answer(state.answers),
+            ];
+            state.answers += usize::from(kind == READY_FOR_QUERY);
+            (state.hold.take_if(|it| now.contains(&it.0)), state.delay)
         };
         is_rollback = body == b"ROLLBACK\0";
         if let Some((_, test)) = hold {
@@ -164,5 +206,8 @@ async fn relay_answers(
         }
         to.write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())
             .await?;
+        if kind == READY_FOR_QUERY && !delay.is_zero() {
+            sleep(delay).await;
+        }
     }
 }

@@ -4,18 +4,17 @@
 use std::{pin::pin, time::Duration};
 
 use anyhow::Result;
-use bb8_postgres::PostgresConnectionManager;
 use futures_util::future::join_all;
 use sequential_inbox_client::{
     Error, Message,
     consumer::{Consumer, Outcome, Pool},
 };
 use sqlx::{PgConnection, PgPool};
-use tokio_postgres::{Client, NoTls, Transaction, binary_copy::BinaryCopyInWriter, types::Type};
+use tokio_postgres::{Client, Transaction, binary_copy::BinaryCopyInWriter, types::Type};
 
 use crate::{
     consumer::{inbox, write},
-    proxy::Proxy,
+    proxy::{Bb8, Proxy},
     setting::Inbox,
 };
 
@@ -104,15 +103,9 @@ impl Application for deadpool_postgres::Pool {
     }
 }
 
-type Bb8 = bb8::Pool<PostgresConnectionManager<NoTls>>;
-
 impl Application for Bb8 {
     fn behind(proxy: &Proxy<'_>) -> Self {
-        let manager = PostgresConnectionManager::new(proxy.config(), NoTls);
-        Self::builder()
-            .max_size(1)
-            .test_on_check_out(false)
-            .build_unchecked(manager)
+        proxy.bb8()
     }
 
     fn consumer(&self) -> Consumer<Self> {

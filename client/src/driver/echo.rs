@@ -1,0 +1,41 @@
+//! Makes sure that a connection reads its own answers.
+//!
+//! After a COPY that went wrong, a driver can read each answer one statement late, and would report a COMMIT as a success
+//! before the server has run it. sqlx does not count the answer of a COPY that is dropped halfway. tokio-postgres sends a
+//! second Sync if the server refuses a COPY at its start, and does not count the answer to that.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::Driver;
+use crate::error::Error;
+
+/// No two echoes have the same number, or one that was dropped could answer for the next.
+static NEXT: AtomicU64 = AtomicU64::new(0);
+
+/// Runs statements in a transaction, and fails unless the answer is theirs.
+pub(crate) async fn check<D: Driver>(
+    transaction: &mut D::Transaction<'_>,
+    sql: &str,
+) -> Result<(), Error> {
+    let number = NEXT.fetch_add(1, Relaxed);
+    let answer = D::echo(transaction, format!("{sql}; SELECT 'inbox {number}'")).await?;
+    expect(answer, number)
+}
+
+/// Fails unless a connection outside our transactions reads its own answers.
+pub(crate) async fn probe(connection: &mut impl Driver) -> Result<(), Error> {
+    let number = NEXT.fetch_add(1, Relaxed);
+    expect(
+        connection.probe(format!("SELECT 'inbox {number}'")).await?,
+        number,
+    )
+}
+
+fn expect(answer: Option<String>, number: u64) -> Result<(), Error> {
+    match answer == Some(format!("inbox {number}")) {
+        true => Ok(()),
+        false => Err(Error::database(
+            "a COPY of the handler was refused or left unfinished",
+        )),
+    }
+}
