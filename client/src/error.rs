@@ -90,6 +90,18 @@ impl Error {
         self.of_inbox().and_then(Self::sqlstate) == Some("25006")
     }
 
+    /// Returns whether the inbox's own last call needs a symbol that its session's library lacks, as after an upgrade of
+    /// the extension. A function that is not installed has the same SQLSTATE, but the parser adds a position to it.
+    pub(crate) fn has_outdated_library(&self) -> bool {
+        let report = self.of_inbox().and_then(|it| server_report(it));
+        report.is_some_and(|it| it.sqlstate == "42883" && !it.has_position)
+    }
+
+    /// Returns whether the server's session is alive, but only a new one can run the inbox's calls.
+    pub(crate) fn needs_new_session(&self) -> bool {
+        self.is_read_only() || self.has_outdated_library()
+    }
+
     /// Returns whether one of the client's own statements has missed its deadline.
     pub(crate) fn is_silent(&self) -> bool {
         self.of_inbox()
@@ -125,7 +137,7 @@ impl Error {
     pub(crate) fn needs_new_connection(&self) -> bool {
         match self.of_inbox() {
             _ if self.has_no_turn() => false,
-            Some(Self::Database(source)) => !keeps_session(source) || self.is_read_only(),
+            Some(Self::Database(source)) => !keeps_session(source) || self.needs_new_session(),
             Some(Self::CommitUnknown(_)) => true,
             _ => false,
         }
@@ -197,6 +209,7 @@ impl Conflicts {
 struct ServerReport<'e> {
     sqlstate: &'e str,
     keeps_session: bool,
+    has_position: bool,
 }
 
 /// Returns an error and its causes.
@@ -229,6 +242,7 @@ fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<ServerReport
             return Some(ServerReport {
                 sqlstate: error.code().code(),
                 keeps_session: error.parsed_severity() == Some(Severity::Error),
+                has_position: error.position().is_some(),
             });
         }
         #[cfg(feature = "sqlx")]
@@ -238,6 +252,7 @@ fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<ServerReport
             return Some(ServerReport {
                 sqlstate: error.code(),
                 keeps_session: error.severity() == PgSeverity::Error,
+                has_position: error.position().is_some(),
             });
         }
         let _ = error;

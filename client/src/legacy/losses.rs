@@ -12,7 +12,7 @@ use crate::{
     inbox::delivery::{Delivery, Key},
     lock::lock,
     processing::{
-        connection::leave_demoted_primary,
+        connection::end_own_session,
         failure::{Failure, Kind},
         policy::Policy,
     },
@@ -79,8 +79,8 @@ impl fmt::Debug for Losses {
     }
 }
 
-/// Closes a pool's connection if an error shows that it is silent, or leads to a demoted primary. The
-/// pool would keep it, and only a new one finds the successor.
+/// Closes a pool's connection if an error shows that it is silent, leads to a demoted primary, or has an outdated
+/// library. The pool would keep it.
 pub(super) async fn close_if_useless<C: Connection<P>, P>(
     connection: &mut C,
     error: Option<&Error>,
@@ -91,8 +91,8 @@ pub(super) async fn close_if_useless<C: Connection<P>, P>(
     let connection = connection.driver();
     if error.is_silent() {
         connection.close();
-    } else if error.is_read_only() {
-        leave_demoted_primary(connection).await;
+    } else if error.needs_new_session() {
+        end_own_session(connection).await;
     }
 }
 

@@ -1,5 +1,5 @@
 //! Takes connections from a pool, and replaces those that have died, have fallen silent, lead to a
-//! demoted primary, or were spoiled by a handler.
+//! demoted primary, have an outdated library, or were spoiled by a handler.
 
 use std::mem;
 
@@ -118,8 +118,8 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
 
     /// Closes the connection if this error has shown that it is useless.
     pub(crate) async fn check(&mut self, error: &Error) {
-        if let Some(connection) = self.current.as_mut().filter(|_| error.is_read_only()) {
-            leave_demoted_primary(connection.driver()).await;
+        if let Some(connection) = self.current.as_mut().filter(|_| error.needs_new_session()) {
+            end_own_session(connection.driver()).await;
         }
         if error.needs_new_connection() {
             self.close();
@@ -164,9 +164,9 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
     }
 }
 
-/// Lets a session end itself, because only a new one finds the successor (W24). Closing the connection
-/// would not reach through PgBouncer, and sqlx cannot close one that is only borrowed.
-pub(crate) async fn leave_demoted_primary(connection: &mut impl Driver) {
+/// Lets a session end itself, because only a new one finds a demoted primary's successor, or loads the new library (W24).
+/// Closing the connection would not reach through PgBouncer, and sqlx cannot close one that is only borrowed.
+pub(crate) async fn end_own_session(connection: &mut impl Driver) {
     _ = within(DEADLINE, session::end_own().autocommit(connection)).await;
     // This fails once the driver has seen the socket close, which is what a pool asks it.
     _ = connection.begin(None).await;
