@@ -3,6 +3,7 @@
 
 use std::{
     collections::{HashSet, VecDeque},
+    mem,
     sync::Mutex,
     time::Duration,
 };
@@ -66,6 +67,16 @@ pub(crate) struct Leases {
     giving_back: tokio::sync::Mutex<()>,
     /// The messages whose last handler has lost its connection, without a recorded failure.
     interrupted: Mutex<HashSet<Option<RecordNumber>>>,
+}
+
+/// The messages of a poll whose COMMIT has no answer. They are abandoned also if the shutdown drops that COMMIT.
+struct Unconfirmed<'l>(&'l Leases, Vec<Polled>);
+
+impl Drop for Unconfirmed<'_> {
+    fn drop(&mut self) {
+        self.0
+            .abandon(&Vec::from_iter(self.1.drain(..).map(Job::polled)));
+    }
 }
 
 pub(crate) fn poll_call<'a>(
@@ -177,12 +188,13 @@ impl Leases {
         transaction: D::Transaction<'_>,
         polled: Vec<Polled>,
     ) -> Result<Vec<Polled>, Error> {
+        let mut unconfirmed = Unconfirmed(self, polled);
         match within(DEADLINE, D::commit(transaction)).await {
-            Err(error) if error.needs_new_connection() => {
-                self.abandon(&Vec::from_iter(polled.into_iter().map(Job::polled)));
-                Err(error)
+            Err(error) if error.needs_new_connection() => Err(error),
+            result => {
+                let polled = mem::take(&mut unconfirmed.1);
+                result.map(|()| polled)
             }
-            result => result.map(|()| polled),
         }
     }
 

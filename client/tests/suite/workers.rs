@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     consumer::{self, inbox, sqlx_pool},
+    proxy::Proxy,
     setting::{BLOCKED, HOUR, Inbox, assert_stream, stream, write},
 };
 
@@ -159,4 +160,21 @@ async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
             assert_eq!(database.count(effects), sent - 1, "{fault}");
         }
     }
+}
+
+/// The second round trip after the login is the poll, and the third its COMMIT.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shutdown_during_the_commit_of_a_poll_leaves_no_lease() {
+    let database = Inbox::with_stream();
+    let _blocker = put_blocked(&database, &stream(1, 1)).await;
+    let proxy = Proxy::start(&database).await;
+    let (commit, mut held) = (proxy.hold(3), None);
+    let consumer = consumer(proxy.deadpool()).shutdown_timeout(Duration::ZERO);
+    let leased = "inbox_messages WHERE leased_until > now()";
+    let stop = async {
+        held = commit.await.ok();
+        database.wait_for(1, leased);
+    };
+    consumer.work(1, stop).await.unwrap();
+    assert_eq!(database.count(leased), 0);
 }
