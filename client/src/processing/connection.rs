@@ -87,6 +87,12 @@ impl<'r, D, G> Slot<'r, D, G> {
     pub(crate) fn sibling(&self) -> Self {
         Self::new(self.connect)
     }
+
+    /// Returns the connection to the pool. If it was closed instead, returns the session that is left.
+    pub(crate) fn release(&mut self) -> Option<Session> {
+        let session = mem::take(&mut self.session);
+        self.current.take().is_none().then_some(session)
+    }
 }
 
 impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
@@ -155,12 +161,6 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
         if let Some(connection) = self.current.take() {
             connection.close();
         }
-    }
-
-    /// Returns the connection to the pool. If it was closed instead, returns the session that is left.
-    pub(crate) fn release(&mut self) -> Option<Session> {
-        let session = mem::take(&mut self.session);
-        self.current.take().is_none().then_some(session)
     }
 }
 

@@ -69,7 +69,7 @@ impl Permits {
         HELD.scope(held, task)
     }
 
-    /// Returns whether the caller may wait for a permit.
+    /// Returns whether the pool has a limit, and the caller may wait for a permit.
     /// A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too.
     pub(crate) fn admit_caller(self: &Arc<Self>) -> bool {
         let admit_handler = |held: &Vec<Arc<Self>>| {
@@ -82,7 +82,7 @@ impl Permits {
             }
             !self.calls_other_pools.load(SeqCst)
         };
-        HELD.try_with(admit_handler).unwrap_or(true)
+        self.all.0.get().is_some() && HELD.try_with(admit_handler).unwrap_or(true)
     }
 }
 

@@ -196,3 +196,34 @@ async fn a_timeout_of_the_pool_is_an_error_only_if_no_task_has_a_connection() {
         [Outcome::Processed; 4]
     );
 }
+
+/// The pool has one permit. Whichever handler has it can borrow the other connection, so the next one must wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_consumer_without_concurrency_leaves_a_connection_free_too() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, pool: Pool) -> Result<()> {
+        // These round trips give another call time to take the connection.
+        for _ in 0..20 {
+            pool.get().await?.batch_execute("SELECT").await?;
+        }
+        Ok(())
+    }
+    let database = Inbox::new();
+    let pool = database.pool(2);
+    let inbox = inbox(pool.clone());
+    let consumer = |name| {
+        inbox
+            .consumer(name, handler, pool.clone())
+            .timeout(Duration::from_secs(60))
+    };
+    let (concurrent, default) = (consumer("concurrent").concurrency(2), consumer("default"));
+    let messages = ["a", "b", "c"].map(|id| Message::new("noted", id, b""));
+    let (first, second, third) = tokio::join!(
+        concurrent.process_batch(&messages),
+        default.process_batch(&messages[1..]),
+        default.process(&messages[0]),
+    );
+    assert_eq!(
+        [first.unwrap(), second.unwrap(), vec![third.unwrap()]].concat(),
+        [Outcome::Processed; 6]
+    );
+}
