@@ -29,6 +29,20 @@ pub enum Isolation {
     Serializable,
 }
 
+/// What a new transaction does on a connection that is inside one already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Nesting {
+    /// The caller has passed the connection, and gets whatever its driver does.
+    Unchecked,
+    /// It rolls that one back and fails, unless that has run no query, so that nobody's work is committed (W1).
+    ///
+    /// Neither driver shows a BEGIN that was sent as SQL. But the server refuses NOT DEFERRABLE after a transaction's
+    /// first query, which costs no round trip. Otherwise that option matters only to read-only transactions.
+    Refused,
+    /// It is a savepoint in a test's transaction, whose isolation level stays.
+    Savepoint,
+}
+
 /// A parameter of a statement. The statement converts it if it needs another type.
 #[derive(Debug, Clone)]
 pub enum Value<'a> {
@@ -69,6 +83,7 @@ pub trait Driver: Send + 'static {
     fn begin(
         &mut self,
         isolation: Option<Isolation>,
+        nesting: Nesting,
     ) -> BoxFuture<'_, Result<Self::Transaction<'_>, Error>>;
 
     #[doc(hidden)]
@@ -89,7 +104,10 @@ pub trait Driver: Send + 'static {
     fn probe(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
     #[doc(hidden)]
-    fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>>;
+    fn commit<'c>(
+        transaction: Self::Transaction<'c>,
+        nesting: Nesting,
+    ) -> BoxFuture<'c, Result<(), Error>>;
 
     /// Whether the driver will roll the whole transaction back before its next statement.
     #[doc(hidden)]

@@ -66,6 +66,15 @@ impl Error {
         }
     }
 
+    /// The error of a failed BEGIN. The server raises 25001 if the connection is inside a transaction.
+    pub(crate) fn at_begin(source: impl Into<HandlerError>) -> Self {
+        let source = source.into();
+        match sqlstate_in(&*source) {
+            Some("25001") => Self::database(InTransaction(Some(source))),
+            _ => Self::Database(source),
+        }
+    }
+
     /// The error of a failed COMMIT. The transaction is rolled back only if the server itself
     /// reports an error and keeps the session.
     pub(crate) fn at_commit(source: impl Into<HandlerError>) -> Self {
@@ -112,6 +121,11 @@ impl Error {
         matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<NoTurn>())
     }
 
+    /// Returns whether the pool has handed out a connection inside a transaction.
+    pub(crate) fn was_in_transaction(&self) -> bool {
+        matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<InTransaction>())
+    }
+
     pub(crate) fn is_disk_full(&self) -> bool {
         self.sqlstate() == Some("53100")
     }
@@ -125,6 +139,7 @@ impl Error {
     pub(crate) fn is_outage(&self) -> bool {
         self.needs_new_connection()
             || self.has_no_turn()
+            || self.was_in_transaction()
             || self.of_inbox().is_some_and(Self::lacks_resources)
     }
 
@@ -136,7 +151,7 @@ impl Error {
     /// Returns whether the inbox cannot be told anything on this connection.
     pub(crate) fn needs_new_connection(&self) -> bool {
         match self.of_inbox() {
-            _ if self.has_no_turn() => false,
+            _ if self.has_no_turn() || self.was_in_transaction() => false,
             Some(Self::Database(source)) => !keeps_session(source) || self.needs_new_session(),
             Some(Self::CommitUnknown(_)) => true,
             _ => false,
@@ -183,6 +198,13 @@ struct Silent;
 #[derive(Debug, thiserror::Error)]
 #[error("an earlier COMMIT is still waiting, probably for the synchronous standby")]
 pub(crate) struct NoTurn;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the pool's connection was inside a transaction, which is now rolled back. If that is a test's, give the \
+     consumer `test_pool(true)`"
+)]
+pub(crate) struct InTransaction(#[source] pub(crate) Option<HandlerError>);
 
 /// The retries of a transaction after serialization failures and deadlocks: six within about a second.
 pub(crate) struct Conflicts(ExponentialBackoff);

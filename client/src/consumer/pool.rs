@@ -7,9 +7,9 @@ use tracing::warn;
 
 use crate::{
     deadline::{DEADLINE, within},
-    driver::Driver,
-    error::Error,
-    processing::connection::Connected,
+    driver::{Driver, Nesting},
+    error::{Error, InTransaction},
+    processing::connection::{Connected, Pooled},
 };
 
 /// An `sqlx::PgPool`, a `deadpool_postgres::Pool`, or a `bb8::Pool` of tokio-postgres.
@@ -48,8 +48,11 @@ pub trait Pool: Clone + Send + Sync + 'static {
 /// Without an idle connection, only the pool's own timeout applies.
 ///
 /// A connection that is inside somebody's forgotten transaction is closed, because nothing would commit on it (W1).
-pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Driver>> {
-    Box::pin(async {
+pub(super) fn connect<P: Pool>(
+    pool: &P,
+    nesting: Nesting,
+) -> BoxFuture<'_, Connected<'_, P::Driver>> {
+    Box::pin(async move {
         for _ in 0..=pool.capacity() {
             let limit = if pool.has_idle() {
                 DEADLINE
@@ -57,16 +60,39 @@ pub(super) fn connect<P: Pool>(pool: &P) -> BoxFuture<'_, Connected<'_, P::Drive
                 Duration::MAX
             };
             let connection = within(limit, pool.connect()).await?;
+            if nesting == Nesting::Savepoint {
+                return Ok(Box::new(OfTest(connection)) as _);
+            }
             if !connection.is_in_transaction() {
                 return Ok(connection as _);
             }
-            warn!("a connection of the pool is inside a transaction, and is closed");
+            warn!(
+                "a connection of the pool is inside a transaction, and is closed; a test needs `test_pool`"
+            );
             connection.close();
         }
-        Err(Error::database(
-            "the pool's connections are inside a transaction",
-        ))
+        Err(Error::database(InTransaction(None)))
     })
+}
+
+/// A connection whose open transaction is a test's, and no sign of a fault.
+struct OfTest<D>(Box<dyn Pooled<D>>);
+
+impl<D> Pooled<D> for OfTest<D> {
+    fn driver(&mut self) -> &mut D {
+        self.0.driver()
+    }
+
+    fn close(self: Box<Self>) {
+        self.0.close();
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        false
+    }
+
+    /// The probe would close it.
+    fn release_unchecked(self: Box<Self>) {}
 }
 
 #[cfg(feature = "sqlx")]

@@ -1,11 +1,13 @@
 //! sqlx.
 
+use std::mem;
+
 use futures_util::future::BoxFuture;
 use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
-use super::{Driver, Executor, Isolation, Row, Value, echo};
+use super::{Driver, Executor, Isolation, Nesting, Row, Value, echo};
 use crate::{
     deadline::{DEADLINE, within},
     error::{Error, sqlstate_in},
@@ -53,20 +55,32 @@ impl Driver for PgConnection {
     fn begin(
         &mut self,
         isolation: Option<Isolation>,
+        nesting: Nesting,
     ) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
         Box::pin(within(DEADLINE, async move {
             skip_abandoned_answers(self).await;
-            let begin = match isolation {
-                None => return Connection::begin(self).await.map_err(Error::database),
-                // The old API accepts a connection in a transaction, and records failures in a savepoint, which has no level.
-                Some(Isolation::ReadCommitted) if self.is_in_transaction() => {
-                    return Connection::begin(self).await.map_err(Error::database);
-                }
-                Some(Isolation::ReadCommitted) => "BEGIN ISOLATION LEVEL READ COMMITTED",
-                Some(Isolation::RepeatableRead) => "BEGIN ISOLATION LEVEL REPEATABLE READ",
-                Some(Isolation::Serializable) => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+            if nesting == Nesting::Savepoint && !self.is_in_transaction() {
+                // sqlx does not know of a test's BEGIN that was sent as SQL. This one stands for it, and stays open.
+                mem::forget(Connection::begin(self).await.map_err(Error::database)?);
+            }
+            // The old API accepts a connection in a transaction, and records failures in a savepoint, which has no level.
+            let needs_level = isolation.is_some_and(|it| it != Isolation::ReadCommitted);
+            if self.is_in_transaction() && (nesting == Nesting::Savepoint || !needs_level) {
+                return Connection::begin(self).await.map_err(Error::database);
+            }
+            let level = match isolation {
+                None => "",
+                Some(Isolation::ReadCommitted) => " ISOLATION LEVEL READ COMMITTED",
+                Some(Isolation::RepeatableRead) => " ISOLATION LEVEL REPEATABLE READ",
+                Some(Isolation::Serializable) => " ISOLATION LEVEL SERIALIZABLE",
             };
-            self.begin_with(begin).await.map_err(Error::database)
+            let guard = if nesting == Nesting::Refused {
+                " NOT DEFERRABLE"
+            } else {
+                ""
+            };
+            let begin = AssertSqlSafe(format!("BEGIN{level}{guard}"));
+            self.begin_with(begin).await.map_err(Error::at_begin)
         }))
     }
 
@@ -95,7 +109,10 @@ impl Driver for PgConnection {
         })
     }
 
-    fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
+    fn commit<'c>(
+        transaction: Self::Transaction<'c>,
+        _: Nesting,
+    ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async { transaction.commit().await.map_err(Error::at_commit) })
     }
 
@@ -127,7 +144,7 @@ impl Driver for PgConnection {
         Box::pin(async move {
             // sqlx prepares a statement in one round trip and runs it in another. Outside a
             // transaction, PgBouncer could send them to different sessions.
-            let mut transaction = Driver::begin(self, None).await?;
+            let mut transaction = Driver::begin(self, None, Nesting::Refused).await?;
             let rows = Self::handle(&mut transaction).query(sql, values).await?;
             transaction.commit().await.map_err(Error::at_commit)?;
             Ok(rows)

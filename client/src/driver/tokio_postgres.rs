@@ -9,7 +9,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{Driver, Executor, Isolation, Row, Value};
+use super::{Driver, Executor, Isolation, Nesting, Row, Value};
 use crate::{
     deadline::{DEADLINE, within},
     error::Error,
@@ -65,8 +65,13 @@ impl Driver for Client {
     fn begin(
         &mut self,
         isolation: Option<Isolation>,
+        nesting: Nesting,
     ) -> BoxFuture<'_, Result<Transaction<'_>, Error>> {
-        let builder = self.build_transaction();
+        let builder = match nesting {
+            Nesting::Unchecked => self.build_transaction(),
+            Nesting::Refused => self.build_transaction().deferrable(false),
+            Nesting::Savepoint => return Box::pin(within(DEADLINE, savepoint(self))),
+        };
         let builder = match isolation {
             None => builder,
             Some(Isolation::ReadCommitted) => {
@@ -78,7 +83,7 @@ impl Driver for Client {
             Some(Isolation::Serializable) => builder.isolation_level(IsolationLevel::Serializable),
         };
         Box::pin(within(DEADLINE, async {
-            builder.start().await.map_err(Error::database)
+            builder.start().await.map_err(Error::at_begin)
         }))
     }
 
@@ -114,8 +119,14 @@ impl Driver for Client {
 
     /// After a failed COMMIT, Pgpool-II refuses BEGIN until it has seen a ROLLBACK. `Transaction::commit` would
     /// send none, whereas a transaction that is dropped does.
-    fn commit<'c>(transaction: Self::Transaction<'c>) -> BoxFuture<'c, Result<(), Error>> {
-        Box::pin(async {
+    fn commit<'c>(
+        transaction: Self::Transaction<'c>,
+        nesting: Nesting,
+    ) -> BoxFuture<'c, Result<(), Error>> {
+        Box::pin(async move {
+            if nesting == Nesting::Savepoint {
+                return transaction.commit().await.map_err(Error::at_commit);
+            }
             transaction
                 .batch_execute("COMMIT")
                 .await
@@ -168,4 +179,13 @@ fn last_text(answer: Vec<SimpleQueryMessage>) -> Option<String> {
         _ => None,
     });
     Some(last?.try_get(0).ok()??.to_owned())
+}
+
+/// tokio-postgres makes a savepoint only of a transaction that it has begun, and that the savepoint borrows. The server
+/// ignores this BEGIN inside the test's transaction. Leaking its few bytes keeps the driver from rolling that back.
+async fn savepoint(client: &mut Client) -> Result<Transaction<'_>, Error> {
+    let outer = Box::leak(Box::new(
+        client.transaction().await.map_err(Error::database)?,
+    ));
+    outer.savepoint("inbox_test").await.map_err(Error::database)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::call::text;
 use crate::{
-    driver::{Connection, Driver, Executor, Value},
+    driver::{Connection, Driver, Executor, Nesting, Value},
     error::Error,
 };
 
@@ -48,24 +48,29 @@ pub async fn install<C, P>(connection: &mut C) -> Result<(), Error>
 where
     C: Connection<P>,
 {
-    install_in(connection.driver(), None).await
+    install_in(connection.driver(), None, Nesting::Unchecked).await
 }
 
 pub(crate) async fn install_in<D: Driver>(
     connection: &mut D,
     schema: Option<&str>,
+    nesting: Nesting,
 ) -> Result<(), Error> {
     for _ in 1..ATTEMPTS {
-        match attempt(connection, schema).await {
+        match attempt(connection, schema, nesting).await {
             Err(error) if error.is_lock_failure() => tokio::time::sleep(PAUSE).await,
             result => return result,
         }
     }
-    attempt(connection, schema).await
+    attempt(connection, schema, nesting).await
 }
 
-async fn attempt<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<(), Error> {
-    let mut transaction = connection.begin(None).await?;
+async fn attempt<D: Driver>(
+    connection: &mut D,
+    schema: Option<&str>,
+    nesting: Nesting,
+) -> Result<(), Error> {
+    let mut transaction = connection.begin(None, nesting).await?;
     let values = vec![
         Value::Text(schema.map(Into::into)),
         text(env!("CARGO_PKG_VERSION")),
@@ -89,5 +94,5 @@ async fn attempt<D: Driver>(connection: &mut D, schema: Option<&str>) -> Result<
             .query(RUN_SCRIPT.to_owned(), Vec::new())
             .await?;
     }
-    D::commit(transaction).await
+    D::commit(transaction, nesting).await
 }

@@ -136,6 +136,14 @@ pub(crate) fn end_own<'a>() -> Call<'a, ()> {
     Call::new(sql, [], |_| Ok(()))
 }
 
+/// Returns statements that give the timeouts of [`Setting`] their current values again.
+pub(crate) fn timeouts<'a>() -> Call<'a, String> {
+    let sql = "SELECT pg_catalog.to_json(pg_catalog.string_agg(
+            pg_catalog.format('SET LOCAL %s = %L', name, pg_catalog.current_setting(name)), '; '))::text
+        FROM pg_catalog.unnest(ARRAY['lock_timeout', 'statement_timeout', 'idle_in_transaction_session_timeout']) AS name";
+    Call::new(sql, [], read_json)
+}
+
 /// A setting for the rest of a transaction.
 #[derive(Clone, Copy)]
 pub(crate) enum Setting {

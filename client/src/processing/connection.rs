@@ -5,7 +5,7 @@ use std::mem;
 
 use crate::{
     deadline::{DEADLINE, within},
-    driver::{Driver, echo},
+    driver::{Driver, Nesting, echo},
     error::Error,
     inbox::session::{self, Session},
 };
@@ -169,5 +169,5 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
 pub(crate) async fn end_own_session(connection: &mut impl Driver) {
     _ = within(DEADLINE, session::end_own().autocommit(connection)).await;
     // This fails once the driver has seen the socket close, which is what a pool asks it.
-    _ = connection.begin(None).await;
+    _ = connection.begin(None, Nesting::Unchecked).await;
 }

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     deadline::{DEADLINE, within},
-    driver::Driver,
+    driver::{Driver, Nesting},
     error::{Conflicts, Error},
     inbox::{
         call::{Call, Recorded},
@@ -168,10 +168,10 @@ impl Leases {
                     .within(policy.lease, call.autocommit(connection))
                     .await
             } else {
-                let mut transaction = connection.begin(None).await?;
+                let mut transaction = connection.begin(None, policy.nesting).await?;
                 let running = call.run(D::handle(&mut transaction));
                 match shared.polls.within(policy.lease, running).await {
-                    Ok(polled) => self.commit::<D>(transaction, polled).await,
+                    Ok(polled) => self.commit::<D>(transaction, policy.nesting, polled).await,
                     failure => failure,
                 }
             };
@@ -186,10 +186,11 @@ impl Leases {
     async fn commit<D: Driver>(
         &self,
         transaction: D::Transaction<'_>,
+        nesting: Nesting,
         polled: Vec<Polled>,
     ) -> Result<Vec<Polled>, Error> {
         let mut unconfirmed = Unconfirmed(self, polled);
-        match within(DEADLINE, D::commit(transaction)).await {
+        match within(DEADLINE, D::commit(transaction, nesting)).await {
             Err(error) if error.needs_new_connection() => Err(error),
             result => {
                 let polled = mem::take(&mut unconfirmed.1);
@@ -289,7 +290,8 @@ async fn give_back_run<D: Driver>(
             ..Delivery::new(message)
         };
         let call = policy.qualify(postpone_of(&policy.name, &delivery, Duration::ZERO));
-        let call = call.with_settings(&[Setting::LocalCommit, Setting::LockTimeout(LOCK_TIMEOUT)]);
+        let call =
+            call.with_settings(&[Setting::LocalCommit, Setting::CallLockTimeout(LOCK_TIMEOUT)]);
         match within(DEADLINE, call.autocommit(connection)).await {
             Ok(Recorded::Ignored) => rest = &rest[1..],
             Ok(_) => break,

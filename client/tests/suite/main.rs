@@ -22,6 +22,7 @@ mod setting;
 mod spoiled;
 mod telemetry;
 mod tenant;
+mod test_pool;
 mod workers;
 
 mod slow {
@@ -29,7 +30,9 @@ mod slow {
     mod begin;
     #[allow(deprecated)]
     mod commit;
+    mod copy;
     mod interruptions;
     #[allow(deprecated)]
     mod legacy;
+    mod outdated;
 }

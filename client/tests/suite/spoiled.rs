@@ -7,7 +7,11 @@ use anyhow::{Result, ensure};
 use futures_util::FutureExt;
 use sequential_inbox_client::{
     Message,
-    consumer::Outcome::{Processed, Retry},
+    consumer::{
+        Consumer,
+        Outcome::{Processed, Retry},
+        Pool,
+    },
 };
 use sqlx::{Connection, PgConnection, PgPool, postgres::PgPoolOptions};
 
@@ -17,7 +21,7 @@ use crate::{
     setting::{Inbox, stream},
 };
 
-fn pool_of_one(database: &Inbox) -> PgPool {
+pub fn pool_of_one(database: &Inbox) -> PgPool {
     PgPoolOptions::new()
         .max_connections(1)
         .connect_lazy_with(sqlx_options(database))
@@ -46,7 +50,8 @@ async fn a_forgotten_transaction_in_the_pool_is_not_joined() {
         .await
         .unwrap_err();
     assert!(
-        error.to_string().contains("inside a transaction"),
+        error.to_string().contains("inside a transaction")
+            && error.to_string().contains("test_pool"),
         "{error}"
     );
 }
@@ -70,6 +75,54 @@ async fn a_message_commits_after_a_begin_that_the_driver_has_not_seen() {
     assert_eq!(first.process(&message).await.unwrap(), Processed);
     assert_eq!(second.process(&message).await.unwrap(), Processed);
     assert_eq!(database.count("ledger"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_work_of_such_a_transaction_is_not_committed() {
+    async fn check<P: Pool>(consumer: Consumer<P>, abandon: impl AsyncFn()) {
+        let messages = ["a", "b", "c", "d"].map(|id| Message::new("noted", id, b""));
+        let mut errors = Vec::new();
+        abandon().await;
+        errors.push(consumer.process(&messages[0]).await.unwrap_err());
+        abandon().await;
+        errors.push(consumer.process_batch(&messages).await.unwrap_err());
+        abandon().await;
+        errors.push(consumer.put(&messages[0]).await.unwrap_err());
+        abandon().await;
+        errors.push(consumer.poll(1).await.unwrap_err());
+        for error in errors {
+            assert!(error.to_string().contains("test_pool"), "{error}");
+        }
+        assert_eq!(
+            consumer.process_batch(&messages).await.unwrap(),
+            [Processed; 4]
+        );
+    }
+    const ABANDON: &str = "BEGIN; INSERT INTO ledger VALUES ('abandoned')";
+    async fn nothing(_: &mut PgConnection, _: &[Message<'_>], (): ()) -> Result<()> {
+        Ok(())
+    }
+    let database = Inbox::new();
+    let (sqlx, deadpool) = (pool_of_one(&database), database.pool(1));
+    let lists = inbox(sqlx.clone()).bulk_consumer("lists", nothing, ());
+    check(lists, async || {
+        _ = sqlx::raw_sql(ABANDON).execute(&sqlx).await.unwrap()
+    })
+    .await;
+    let batches = inbox(deadpool.clone())
+        .consumer("batches", run_payload, ())
+        .batch_size(4);
+    check(batches, async || {
+        deadpool
+            .get()
+            .await
+            .unwrap()
+            .batch_execute(ABANDON)
+            .await
+            .unwrap()
+    })
+    .await;
+    assert_eq!(database.count("ledger"), 0);
 }
 
 async fn spoil(db: &mut PgConnection, how: &str) -> sqlx::Result<()> {

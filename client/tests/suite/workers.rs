@@ -162,7 +162,7 @@ async fn g5_a_handler_that_breaks_its_batch_harms_no_other_message() {
     }
 }
 
-/// The second round trip after the login is the poll, and the third its COMMIT.
+/// The round trips are BEGIN, the poll, and its COMMIT.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shutdown_during_the_commit_of_a_poll_leaves_no_lease() {
     let database = Inbox::with_stream();
@@ -177,4 +177,5 @@ async fn a_shutdown_during_the_commit_of_a_poll_leaves_no_lease() {
     };
     consumer.work(1, stop).await.unwrap();
     assert_eq!(database.count(leased), 0);
+    drop(held);
 }
