@@ -1,18 +1,12 @@
 package sequentialinbox;
 
-import java.util.concurrent.Future;
-import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.kafka.core.ConsumerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.ContainerProperties;
-import org.springframework.kafka.listener.MessageListenerContainer;
 
 /** Repeats a record until its listener returns, and tells the health indicator if it has died. */
 final class KafkaContainer extends ConcurrentMessageListenerContainer<Object, Object>
         implements StartedListeners.Listener {
-    /** A private field of a child container, which has no public way to ask for its thread. */
-    private static final String THREAD = "listenerConsumerFuture";
-
     private final StartedListeners started;
 
     KafkaContainer(
@@ -55,13 +49,6 @@ final class KafkaContainer extends ConcurrentMessageListenerContainer<Object, Ob
 
     @Override
     public boolean hasDied() {
-        return !isInExpectedState() || getContainers().stream().anyMatch(KafkaContainer::hasLostItsThread);
-    }
-
-    /** Spring does not notice an exception outside its polling loop, as in the first seek. */
-    private static boolean hasLostItsThread(MessageListenerContainer child) {
-        var fields = new DirectFieldAccessor(child);
-        return fields.isReadableProperty(THREAD) && fields.getPropertyValue(THREAD) instanceof Future<?> thread
-            && thread.isDone() && child.isRunning();
+        return !isInExpectedState();
     }
 }

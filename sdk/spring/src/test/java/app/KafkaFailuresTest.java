@@ -1,13 +1,11 @@
 package app;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
-import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.NoOffsetForPartitionException;
 import org.apache.kafka.common.errors.FencedInstanceIdException;
 import org.apache.kafka.common.errors.GroupAuthorizationException;
@@ -22,7 +20,6 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
-import org.springframework.kafka.listener.ConsumerSeekAware;
 import org.springframework.kafka.listener.MessageListener;
 
 /** After an error, a listener either reads on without a gap, or the health indicator is down. */
@@ -118,23 +115,6 @@ class KafkaFailuresTest extends WithApplication {
         assertEquals(DOWN, health());
         container.destroy();
         assertEquals(UP, health());
-    }
-
-    @Test
-    void itIsDownIfItsThreadDiesBeforeTheFirstPoll() throws InterruptedException {
-        class Seeking implements MessageListener<byte[], byte[]>, ConsumerSeekAware {
-            @Override
-            public void onMessage(ConsumerRecord<byte[], byte[]> record) {}
-
-            @Override
-            public void registerSeekCallback(ConsumerSeekCallback callback) {
-                throw new IllegalStateException();
-            }
-        }
-        listen(new Seeking());
-        container.start();
-        await(() -> health().equals(DOWN));
-        assertTrue(container.isInExpectedState(), "Spring has noticed it too");
     }
 
     @Test
