@@ -33,7 +33,8 @@ record CallersTransaction(Database database) {
 
     /**
      * Throws if a new transaction would wait for the caller's, as after inbox_reset() or a declaration in a
-     * {@code @Transactional} test. PostgreSQL cannot see that deadlock. Only tests pay for this round trip.
+     * {@code @Transactional} test. PostgreSQL cannot see that deadlock. On a SingleConnectionDataSource, it would commit
+     * the caller's instead. Only tests pay for this round trip.
      */
     void checkNotBlocking() {
         if (!IS_TEST || !isOpen() || HandlerTransaction.current().isPresent()) return;

@@ -5,9 +5,10 @@ import java.sql.Connection;
 import javax.sql.DataSource;
 import org.springframework.boot.jdbc.DataSourceUnwrapper;
 import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.util.ClassUtils;
 
-/** What JDBC cannot ask of a pool. With a pool other than HikariCP, it does nothing. */
+/** What JDBC cannot ask of a pool. Of real pools, it knows only HikariCP. */
 final class Pools {
     private static final boolean HAS_HIKARI =
         ClassUtils.isPresent("com.zaxxer.hikari.HikariDataSource", Pools.class.getClassLoader());
@@ -21,6 +22,7 @@ final class Pools {
     }
 
     static boolean hasOneConnection(DataSource dataSource) {
+        if (DataSourceUnwrapper.unwrap(dataSource, SingleConnectionDataSource.class) != null) return true;
         var pool = hikari(dataSource);
         return pool != null && pool.getMaximumPoolSize() == 1;
     }

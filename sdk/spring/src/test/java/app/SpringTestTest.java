@@ -5,19 +5,23 @@ import static app.WithDatabase.message;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 
 import com.zaxxer.hikari.HikariDataSource;
+import java.sql.SQLException;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.test.context.TestPropertySource;
 import org.springframework.test.context.junit.jupiter.SpringJUnitConfig;
 import org.springframework.test.context.transaction.AfterTransaction;
 import org.springframework.test.context.transaction.BeforeTransaction;
 import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionTemplate;
 import sequentialinbox.Inbox;
 import sequentialinbox.InboxAutoConfiguration;
 
@@ -63,8 +67,9 @@ class SpringTestTest {
     }
 
     @AfterTransaction
-    void nothingIsStored() {
+    void nothingIsLeft() {
         assertEquals(0, countStored());
+        assertEquals(0, jdbc.queryForObject("SELECT count(*) FROM ledger", Integer.class));
     }
 
     @AfterAll
@@ -76,13 +81,14 @@ class SpringTestTest {
     @Test
     void processWorksAfterAResetBeforeTheTransaction() {
         assertEquals(0, countStored());
+        jdbc.update("INSERT INTO ledger (id) VALUES ('fixture')");
         assertEquals(Inbox.Outcome.PROCESSED, consumer().process(message("a")));
     }
 
     @Test
     void afterAResetInTheTransactionOnlyPutInTransactionWorks() {
         jdbc.execute("SELECT mail.inbox_reset()");
-        assertCallsAreRefused("has locked the inbox");
+        assertCallsAreRefused(consumer(), "has locked the inbox");
         consumer().putInTransaction(message("a"));
         assertEquals(1, countStored());
     }
@@ -90,21 +96,36 @@ class SpringTestTest {
     @Test
     void aDeclarationInTheTransactionDoesNotHangEither() {
         jdbc.execute("SELECT mail.inbox_declare_sequence('steps', ordering => 'arrival')");
-        assertCallsAreRefused("has locked the inbox");
+        assertCallsAreRefused(consumer(), "has locked the inbox");
     }
 
     @Test
     void norDoesAPoolOfOne() {
         pool.setMaximumPoolSize(1);
-        assertCallsAreRefused("the pool's only connection");
+        assertCallsAreRefused(consumer(), "the pool's only connection");
     }
 
-    private void assertCallsAreRefused(String reason) {
+    /** The call's own transaction would be the test's, and commit it. */
+    @Test
+    void aSingleConnectionIsNotCommitted() throws SQLException {
+        try (var connection = DATABASE.dataSource().getConnection()) {
+            var source = new SingleConnectionDataSource(connection, true);
+            var transactions = new Inbox.Transactions(source, new DefaultListableBeanFactory());
+            var consumer = new Inbox(new JdbcTemplate(source), transactions, "mail").consumer("tested", message -> {});
+            new TransactionTemplate(new JdbcTransactionManager(source)).executeWithoutResult(test -> {
+                test.setRollbackOnly();
+                new JdbcTemplate(source).update("INSERT INTO ledger (id) VALUES ('fixture')");
+                assertCallsAreRefused(consumer, "the pool's only connection");
+            });
+        }
+    }
+
+    private void assertCallsAreRefused(Inbox.Consumer consumer, String reason) {
         var text = reason + ": leave @Transactional off this test, or call only putInTransaction";
-        assertRefused(text, () -> consumer().process(message("a")));
-        assertRefused(text, () -> consumer().processBatch(WithDatabase.messages("a")));
-        assertRefused(text, () -> consumer().put(message("a")));
-        assertRefused(text, () -> consumer().drain());
+        assertRefused(text, () -> consumer.process(message("a")));
+        assertRefused(text, () -> consumer.processBatch(WithDatabase.messages("a")));
+        assertRefused(text, () -> consumer.put(message("a")));
+        assertRefused(text, consumer::drain);
     }
 
     private Inbox.Consumer consumer() {
