@@ -60,8 +60,7 @@ final class Database {
                 } catch (RuntimeException error) {
                     // If the connection is lost, the rollback fails too, and Spring would throw only that error.
                     failure.set(error);
-                    // After a failover, a connection to the old primary stays healthy, but cannot write (W24).
-                    if (Errors.hasSqlstate(error, Errors.READ_ONLY)) session.close();
+                    session.closeIfOutdated(error);
                     TransactionAspectSupport.currentTransactionStatus().setRollbackOnly();
                     return null;
                 }

@@ -11,6 +11,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
+import org.postgresql.util.PSQLException;
 import org.springframework.jdbc.CannotGetJdbcConnectionException;
 import org.springframework.transaction.CannotCreateTransactionException;
 
@@ -83,10 +84,23 @@ final class Errors {
         return isUnreachable(error) || isLostConnection(error) || isRefused(error);
     }
 
-    /** Whether one of our own calls has found the database read-only, short of resources, or waiting for its standby. */
+    /**
+     * Whether a call needs a symbol that its session's library lacks, as after an upgrade of the extension. A function
+     * that is not installed has the same SQLSTATE, but the parser adds a position to it.
+     */
+    static boolean hasOutdatedLibrary(Throwable error) {
+        return hasSqlstate(error, "42883") && chain(error).stream()
+            .map(it -> it instanceof PSQLException sql ? sql.getServerErrorMessage() : null).filter(Objects::nonNull)
+            .findFirst().filter(it -> it.getPosition() == 0 && it.getInternalPosition() == 0).isPresent();
+    }
+
+    /**
+     * Whether one of our own calls has found the database read-only, short of resources or waiting for its standby, or
+     * its session's library outdated.
+     */
     static boolean isRefused(Throwable error) {
         return sqlstate(error).filter(it -> it.equals(READ_ONLY) || it.startsWith("53")).isPresent()
-            || error instanceof CommitTurns.CommitWaits;
+            || error instanceof CommitTurns.CommitWaits || hasOutdatedLibrary(error);
     }
 
     /** Whether the inbox has refused the message itself, so that no redelivery can help. */

@@ -196,6 +196,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             calls.done(session, taken);
         } catch (RuntimeException thrown) {
             error = thrown;
+            session.closeIfOutdated(thrown);
             throw thrown;
         }
     }
@@ -203,7 +204,11 @@ final class HandlerTransaction implements TransactionSynchronization {
     /** A single message's step lasts until the commit. In a batch, the next handler must find it completed (W34). */
     private void handle(int index, TransactionStatus transaction) throws Exception {
         var startedAt = enter(index).startedAt;
-        handler.handle(deliveries.get(index).copyOfMessage());
+        try {
+            handler.handle(deliveries.get(index).copyOfMessage());
+        } finally {
+            session.closeIfInCopy();
+        }
         if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
         transaction.flush();
         if (!isBatch()) return;

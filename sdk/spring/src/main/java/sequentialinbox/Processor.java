@@ -137,7 +137,7 @@ final class Processor {
                     continue;
                 }
                 var mayHelp = Errors.hasSqlstate(error, Errors.READ_ONLY)
-                    ? readOnly++ < PUT_REPEATS_IF_READ_ONLY : Errors.isLostConnection(error);
+                    ? readOnly++ < PUT_REPEATS_IF_READ_ONLY : Errors.isLostConnection(error) || Errors.hasOutdatedLibrary(error);
                 if (!mayHelp || repeats >= PUT_REPEATS || Time.since(startedAt) > PUT_MILLIS) throw error;
             }
         }

@@ -167,8 +167,31 @@ final class Session implements TransactionSynchronization {
         }
     }
 
+    /** A session of a demoted primary, or with an old library, looks healthy, but our calls need a new one (W24). */
+    void closeIfOutdated(RuntimeException error) {
+        if (Errors.hasSqlstate(error, Errors.READ_ONLY) || Errors.hasOutdatedLibrary(error)) close();
+    }
+
+    /**
+     * If a handler has left a COPY unfinished, the driver would let each later statement wait for it for ever, also a
+     * rollback. Only an interrupt shows that wait. Inside a transaction, processNotifies() does nothing else.
+     */
+    void closeIfInCopy() {
+        if (hasEnded()) return;
+        var wasInterrupted = Thread.interrupted();
+        Thread.currentThread().interrupt();
+        try {
+            driver.getQueryExecutor().processNotifies();
+        } catch (SQLException waited) {
+            log.warn("a handler has left a COPY unfinished, so its connection is closed");
+            close();
+        } finally {
+            if (!wasInterrupted) Thread.interrupted();
+        }
+    }
+
     /** The pool drops the connection when the rollback fails. */
-    void close() {
+    private void close() {
         driver.getQueryExecutor().abort();
     }
 

@@ -28,6 +28,26 @@ class LifecycleTest extends WithApplication {
         assertEquals(List.of("a"), database.jdbc().queryForList(due, String.class));
     }
 
+    /** The poll waits for a lock, and returns its messages after the deadline. */
+    @Test
+    void aPollThatOutlastsTheShutdownTimeoutLeavesNoLease() throws Exception {
+        var consumer = inbox.consumer("late", AT_ONCE, message -> book(message.id())).withShutdownTimeout(Duration.ZERO);
+        messages("a", "b", "c").forEach(consumer::put);
+        var observer = database.jdbc();
+        var stopping = new Thread(inbox::stop);
+        try (var blocker = database.dataSource().getConnection()) {
+            blocker.createStatement().execute("BEGIN; LOCK mail.sequenced_message IN SHARE MODE");
+            consumer.work(2);
+            await(() -> observer.queryForObject("SELECT count(*) > 0 FROM pg_stat_activity"
+                + " WHERE datname = current_database() AND wait_event = 'relation'", Boolean.class));
+            stopping.start();
+            await(() -> stopping.getState() != Thread.State.RUNNABLE);
+        }
+        stopping.join();
+        var due = "SELECT id FROM mail.inbox_poll('late') WHERE attempts = 0 AND NOT alone ORDER BY id";
+        assertEquals(List.of("a", "b", "c"), observer.queryForList(due, String.class));
+    }
+
     @Test
     void workersStartAgainWithTheApplication() throws InterruptedException {
         var handled = new CountDownLatch(1);
