@@ -6,7 +6,9 @@
 --     unshipped   one that was paid after three days, and has expired. The payment's claim keeps it
 --     orphan      one that has expired without its first message. Its two dead letters keep it
 --     abandoned   one that was only placed, and is still open
+--     early       one that is open, and whose two messages still wait for the first
 --     account     a context of a position stream, which stays open for ever
+--     gapped      one whose second position waits for the first
 
 SELECT inbox_declare_sequence('order', '14 days', '[
     {"type": "placed"},
@@ -42,7 +44,9 @@ CALL live('reviewed', '{reviewed}', 8);
 CALL live('unshipped', '{placed}', 3);
 CALL live('unshipped', '{paid}', 12);
 CALL live('abandoned', '{placed}', 1);
+CALL live('early', '{paid, shipped}', 1);
 SELECT inbox_take('account', 'account', 'account', "position" => 1, payload_text => '{}'), inbox_done();
+SELECT inbox_take('account', 'gapped', 'gapped', "position" => 2, payload_text => '{}');
 
 -- The instances as they were before housekeeping saw that they must be kept.
 CREATE TABLE originals AS
@@ -64,8 +68,9 @@ CREATE PROCEDURE add_finished(kind text, count integer) LANGUAGE sql AS $$
             (message_type, idempotence_id, sequence_instance_id, created_at, processed_at)
         SELECT c.message_type, i.context_id, i.id, c.created_at, c.processed_at
         FROM instances i, sequential_inbox_idempotence c WHERE c.sequence_instance_id = (SELECT id FROM original))
-    INSERT INTO sequenced_message
-        (message_type, idempotence_id, sequence_instance_id, state, last_error, rejected, rejected_because, payload)
-    SELECT m.message_type, i.context_id, i.id, m.state, m.last_error, m.rejected, m.rejected_because, m.payload
+    INSERT INTO sequenced_message (message_type, idempotence_id, sequence_instance_id, position, state, last_error,
+        rejected, rejected_because, payload)
+    SELECT m.message_type, i.context_id, i.id, m.position, m.state, m.last_error,
+        m.rejected, m.rejected_because, m.payload
     FROM instances i, sequenced_message m WHERE m.sequence_instance_id = (SELECT id FROM original)
 $$;

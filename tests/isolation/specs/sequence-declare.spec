@@ -26,12 +26,19 @@ step r_snapshot { BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM sequence_ty
 step r_first    { SELECT decision FROM inbox_receive('first', '1', 'order-1'); }
 step r_second   { SELECT decision FROM inbox_receive('second', '2', 'order-1'); }
 step r_try      { SELECT decision FROM inbox_receive('second', '2', 'order-1', wait => false); }
+step r_eased    { SELECT inbox_declare_sequence('orders', '1 day', jsonb_build_array(declared('first'), declared('second'))) AS eased; }
 step r_commit   { COMMIT; }
 step r_rollback { ROLLBACK; }
 
 session later
 step l_eased    { SELECT inbox_declare_sequence('orders', '1 day', jsonb_build_array(declared('first'), declared('second'))) AS eased; }
 step l_next     { SELECT idempotence_id FROM inbox_next(); }
+step l_analyze  { BEGIN; ANALYZE sequence_instance; }
+step l_commit   { COMMIT; }
+
+session maintaining
+step m_analyze  { BEGIN; ANALYZE sequence_instance; }
+step m_commit   { COMMIT; }
 
 permutation d_begin d_eased r_try(*) r_second d_commit
 permutation d_begin d_strict r_first d_commit
@@ -47,3 +54,10 @@ permutation d_snapshot l_eased d_same d_rollback
 # A sequence is dropped while its first message arrives.
 permutation r_none r_begin r_second d_drop r_commit
 permutation r_none d_begin d_drop r_second d_commit
+
+# ANALYZE takes the lock of VACUUM. A change waits for it, and for one that has queued meanwhile, but no message does.
+permutation m_analyze d_eased r_second m_commit l_next
+permutation r_none m_analyze d_drop r_second m_commit
+permutation m_analyze d_eased l_analyze m_commit r_second l_commit l_next
+# A transaction that has received a message can still declare while another declaration waits for it.
+permutation r_begin r_second d_strict r_eased r_commit

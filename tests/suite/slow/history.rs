@@ -1,5 +1,6 @@
 //! No routine call reads all contexts. This counts the pages of each public function and each scheduled recipe, before
-//! and after the finished contexts of `support/finished.sql` grow tenfold. The console's tests do that for its pages.
+//! and after the contexts of `support/finished.sql` grow tenfold: finished ones, open ones, and those with stored
+//! messages. The console's tests do that for its pages.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ const SMALL: u64 = 300;
 
 /// The kinds, in the order in which they grow, and the calls that may grow with them. `docs/performance.md` states the
 /// cost of each.
-const MAY_GROW: [(&[&str], &[&str]); 4] = [
+const MAY_GROW: [(&[&str], &[&str]); 5] = [
     (&["tidy", "reviewed"], &[]),
     (&["unshipped", "account"], &["inbox_metrics()"]),
     (
@@ -19,12 +20,22 @@ const MAY_GROW: [(&[&str], &[&str]); 4] = [
         &["inbox_metrics()", "inbox_resume('order')"],
     ),
     (
+        &["early", "gapped"],
+        &[
+            "inbox_check()",
+            "inbox_metrics()",
+            "inbox_resume('order')",
+            ON_FAILURE,
+            ALERTS,
+            AUTOSCALING,
+            GAPS,
+        ],
+    ),
+    (
         &["orphan"],
         &[
             "inbox_check()",
             "inbox_metrics()",
-            NEW_TYPE,
-            FEWER_TYPES,
             ALERTS,
             AUTOSCALING,
             GAPS,
@@ -35,10 +46,8 @@ const MAY_GROW: [(&[&str], &[&str]); 4] = [
 const ALERTS: &str = "production.md#Alerts";
 const AUTOSCALING: &str = "production.md#Autoscaling";
 const GAPS: &str = "recipes.md#Skip gaps after a time";
-const NEW_TYPE: &str =
-    r#"inbox_declare_sequence('order', '14 days', types() || '{"type": "returned"}')"#;
-const FEWER_TYPES: &str =
-    "inbox_declare_sequence('order', '14 days', types() - 3), inbox_housekeeping()";
+const ON_FAILURE: &str =
+    "inbox_declare_sequence('account', ordering => 'position', on_failure => 'skip')";
 
 /// What the calls work on.
 const LIVE: &str = "
@@ -57,11 +66,13 @@ const CALLS: &[&str] = &[
     "inbox_claim('placed', 'new', inbox_sequence('order', 'new'))",
     "inbox_claim_batch('plain', '{new, known}')",
     "inbox_close(inbox_sequence('order', 'waits'))",
-    NEW_TYPE,
+    r#"inbox_declare_sequence('order', '14 days', types() || '{"type": "returned"}')"#,
+    r#"inbox_declare_sequence('order', '14 days', types() || '{"type": "returned", "optional": true}')"#,
+    "inbox_declare_sequence('order', '14 days', types() #- '{3, releaseCondition}')",
     "inbox_declare_sequence('order', '30 days', types())",
     "inbox_declare_sequence('order', '7 days', types())",
-    FEWER_TYPES,
-    "inbox_declare_sequence('account', ordering => 'position', on_failure => 'skip')",
+    "inbox_declare_sequence('order', '14 days', types() - 3), inbox_housekeeping()",
+    ON_FAILURE,
     "inbox_declare_sequence('unused', ordering => 'position')",
     r#"inbox_declare_sequence('new', messages => '[{"type": "new.first"}]')"#,
     "inbox_drop_sequence('unused')",
@@ -156,12 +167,12 @@ fn grow(session: &mut QuietSession, kinds: &[&str], count: u64) -> Vec<u64> {
 }
 
 #[test]
-fn no_routine_call_grows_with_the_finished_contexts() {
+fn no_routine_call_grows_with_the_contexts() {
     in_both_editions(|edition| {
         let mut session = QuietSession::new(edition);
         session.run(include_str!("../../support/finished.sql"));
         session.run(LIVE);
-        // Orphans come only at the end, because the cost of their stored messages would hide that of other contexts.
+        // Stored messages come only at the end, because their cost would hide that of the other contexts.
         let mut before = grow(&mut session, &MAY_GROW.map(|it| it.0)[..3].concat(), SMALL);
         let mut grown = Vec::new();
         for (kinds, may_grow) in MAY_GROW {
