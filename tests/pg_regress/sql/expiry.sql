@@ -59,6 +59,12 @@ SELECT inbox_declare_sequence('ends', messages => '[{"type": "ends.n"}, {"type":
     ages('0'), ages('15 days'), state_of('ends');
 ROLLBACK TO clean;
 
+-- They also go on if a young claim has moved their date.
+SELECT takes('ends', 'n1'), ages('13 days'), takes('ends', 'n2'), ages('2 days'), state_of('ends'),
+    inbox_declare_sequence('ends', messages => '[{"type": "ends.n"}, {"type": "ends.z"}]', ordering => 'position'), ages('0'),
+    state_of('ends'), takes('ends', 'n4 n3'), works('ends');
+ROLLBACK TO clean;
+
 -- An instance that has expired rejects a message that would have to wait.
 SELECT takes('steps', 'b1'), ages('15 days'), takes('steps', 'b2'), stores('steps');
 ROLLBACK TO clean;
