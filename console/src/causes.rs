@@ -13,7 +13,7 @@ use crate::{
     left_out::LeftOut,
     links::{link, list, on_overview},
     picture::claim_repair,
-    queries::{BEGAN, FAILURES, GROUPED, LISTED},
+    queries::{BEGAN, CHECKED, FAILURES, GROUPED, LISTED, RETRYABLE},
     trials::{Report, Results, Trials, Verdict},
 };
 
@@ -151,10 +151,11 @@ impl<'a> Failures<'a> {
             .rows
             .iter()
             .partition(|row| Self::is_reported(row, all));
-        let mut cards: Cause = shown
-            .iter()
-            .map(|row| failure(session, row, verdict))
-            .collect();
+        let mut cards = Cause::new();
+        for row in shown {
+            let can_retry = can_retry(session, row).await?;
+            cards.push(failure(session, row, verdict, can_retry));
+        }
         if let Some(first) = cards.first_mut() {
             first.held_up += reported.into_iter().map(held_up).sum::<i64>();
             first.facts = html! { (first.facts) " " br; (self.period(session).await?) };
@@ -164,8 +165,18 @@ impl<'a> Failures<'a> {
     }
 }
 
+/// Returns whether a retry is worth offering for a row of `FAILURES`. Without `ids`, there is no telling.
+async fn can_retry(session: &Session, row: &Row) -> Result<bool, Error> {
+    let ids: Vec<i64> = row.get("ids");
+    if !row.get::<_, bool>("are_rejected") || ids.is_empty() {
+        return Ok(true);
+    }
+    let retryable = session.query(RETRYABLE, &[&ids, &CHECKED]).await?;
+    Ok(!retryable.is_empty())
+}
+
 /// The messages of a consumer that have failed with the same error, or with one of its rare errors.
-fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
+fn failure(session: &Session, row: &Row, verdict: Option<Verdict>, can_retry: bool) -> Card {
     let [number, poison, errors, contexts, waiting] =
         ["messages", "poison", "errors", "contexts", "waiting"].map(|it| row.get::<_, i64>(it));
     let filter = filter(row);
@@ -201,19 +212,31 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>) -> Card {
                 a.button href=(href) { "Show the errors" }
             } @else {
                 @if is_poison { a.button.safe href=(href) { "Inspect" } }
-                @if session.may_act { (repair(row, &filter, &title, verdict)) }
+                @if session.may_act { (repair(row, &filter, &title, verdict, can_retry)) }
             }
         },
         notes: html! {
             @if !is_folded && !is_poison { (example(row, &title)) }
             @if let Some(text) = LeftOut::of(row).explanation() { p.facts { (text) } }
+            @if !can_retry && number > CHECKED {
+                p.facts {
+                    "A retry would not help the newest " (grouped(CHECKED)) ". The older ones were not checked: "
+                    a href=(href) { "retry them from their list" } "."
+                }
+            }
         },
         trial: None,
     }
 }
 
 /// The buttons for the messages that have failed with one error.
-fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> Markup {
+fn repair(
+    row: &Row,
+    filter: &Filter,
+    about: &str,
+    verdict: Option<Verdict>,
+    can_retry: bool,
+) -> Markup {
     let (number, poison): (i64, i64) = (row.get("messages"), row.get("poison"));
     let failed = Failed {
         number: number - LeftOut::of(row).total(),
@@ -224,7 +247,7 @@ fn repair(row: &Row, filter: &Filter, about: &str, verdict: Option<Verdict>) -> 
     html! {
         form method="post" action=(on_overview(filter)) {
             @if is_dead && row.get("are_rejected") {
-                @if row.get("can_retry") { (failed.buttons(about)) }
+                @if can_retry { (failed.buttons(about)) }
                 @if failed.number > 0 { (button_for_all(&FORCE_IN_ORDER, failed.number, about)) }
             } @else if !is_dead && poison == 0 {
                 (failed.buttons_for(&format!("{} now", grouped(number)), about))

@@ -12,7 +12,7 @@ macro_rules! status {
 /// Whether the row `m` has failed because it crashed a process: a lease expired that it had alone.
 macro_rules! is_poison {
     () => {
-        "(m.state = 'FAILED'
+        "(m.state = 'FAILED' AND m.attempts > 0
             AND (SELECT p.leased_alone AND p.leased_until IS NULL FROM sequenced_message p WHERE p.id = m.id))"
     };
 }
@@ -173,21 +173,25 @@ macro_rules! values {
         r"|\m[[:alnum:]-]*[0-9][[:alnum:]-]*\M") };
 }
 
-/// The group of the error of the row `m`: its first line, with `#` for each value. It is cut after
-/// that, so that the length of a value does not decide where it ends.
+/// The group of the error of the row `m`, or of a given `headline!(300)`: that line, with `#` for each value.
+/// It is cut after that, so that the length of a value does not decide where it ends.
 ///
 /// Lookbehinds would double the time. Instead, underscores around a meaningful part keep it from being
 /// a value, and meanwhile line breaks stand in for the text's own underscores.
 #[rustfmt::skip]
 macro_rules! error_group {
-    () => { concat!("
-        left(translate(regexp_replace(regexp_replace(translate(", headline!(300), r", '_', E'\n'),
+    () => { error_group!(headline!(300)) };
+    ($line:expr) => { concat!("
+        left(translate(regexp_replace(regexp_replace(translate(", $line, r", '_', E'\n'),
             $re$", meaningful!(), r"$re$, '_\&_', 'g'),
             $re$", values!(), r"$re$, '#', 'g'), E'\n_', '_'), 200)") };
 }
 
 /// Up to how many failed messages are grouped by error. For more, that takes too many seconds.
 pub(crate) const GROUPED: i64 = 100_000;
+
+/// How many rejected messages of a card are checked for a retry. Each check evaluates a release condition.
+pub(crate) const CHECKED: i64 = 1000;
 
 /// What the console derives from the row `m`, as `e`.
 #[rustfmt::skip]
@@ -289,7 +293,9 @@ macro_rules! waiting_contexts {
                       AND m.state IN ('INCOMING', 'WAITING', 'READY', 'FAILED')) THEN 'gap'
                 WHEN l.moves THEN NULL
                 WHEN l.has_retry OR l.has_failed AND t.on_failure = 'block' THEN 'failure'
-                WHEN ", claimed_predecessors_in!("i.id"), " <> '{}' THEN 'claimed'
+                WHEN EXISTS (SELECT FROM sequential_inbox_idempotence c
+                        WHERE c.sequence_instance_id = i.id AND ", is_only_claimed!(), " OFFSET 0)
+                    AND ", claimed_predecessors_in!("i.id"), " <> '{}' THEN 'claimed'
                 ELSE 'missing'
             END AS cause
         FROM (
@@ -330,16 +336,20 @@ pub(crate) const GAPS: &str = concat!("
 /// parameter, with the errors in the third.
 ///
 /// `ids` has the messages with the consumer and error of a row, whether they are dead letters or not.
+///
+/// Many messages have the same error, so the slow regular expressions run only once for each, in `error_groups`.
 #[rustfmt::skip]
 pub(crate) const FAILURES: &str = concat!("
-    WITH failed AS (
+    WITH error_groups AS (
+        SELECT jsonb_object_agg(h.line, ", error_group!("h.line"), ") AS by_line
+        FROM (SELECT DISTINCT ", headline!(300), " FROM inbox_messages m WHERE $1 AND m.state = 'FAILED') AS h (line)),
+    failed AS (
         SELECT m.name, CASE e.status WHEN 'dead' THEN 'dead' ELSE e.flag END AS status,
-            CASE WHEN $1 THEN e.error ELSE '' END AS error,
+            CASE WHEN $1 THEN (SELECT by_line FROM error_groups) ->> ", headline!(300), " ELSE '' END AS error,
             m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
             min(e.headline) AS first, max(e.headline) AS last,
             count(*) FILTER (WHERE e.is_poison) AS poison, count(*) FILTER (WHERE e.lacks_id) AS without_id,
             count(*) FILTER (WHERE e.lacks_payload) AS without_payload,
-            bool_or(m.invalid OR NOT $1 OR NOT ", stays_rejected!(), ") AS can_retry,
             bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid,
             array_agg(m.id) FILTER (WHERE $1) AS ids
         FROM inbox_messages m ", derived!(), "
@@ -352,7 +362,7 @@ pub(crate) const FAILURES: &str = concat!("
                 WHEN $1 THEN f.error
                 ELSE 'Various errors, too many to group. Search them.'
             END AS title,
-            min(f.first) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
+            min(f.first) AS example, sum(f.without_id)::bigint AS without_id,
             sum(f.without_payload)::bigint AS without_payload,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected AND NOT f.has_invalid) AS are_rejected,
@@ -373,7 +383,7 @@ pub(crate) const FAILURES: &str = concat!("
         FROM sized s),
     shown AS (
         SELECT f.name, f.status, count(*) AS errors, min(f.error) AS error, min(f.kind) AS kind, min(f.title) AS title,
-            min(f.example) AS example, sum(f.without_id)::bigint AS without_id, bool_or(f.can_retry) AS can_retry,
+            min(f.example) AS example, sum(f.without_id)::bigint AS without_id,
             sum(f.without_payload)::bigint AS without_payload,
             sum(f.messages)::bigint AS messages, sum(f.poison)::bigint AS poison, min(f.id) AS id, max(f.time) AS time,
             bool_and(f.are_rejected) AS are_rejected, sum(f.contexts)::bigint AS contexts,
@@ -385,6 +395,14 @@ pub(crate) const FAILURES: &str = concat!("
         SELECT unnest(f.ids) FROM failed f WHERE $1 AND s.errors = 1 AND f.name = s.name AND f.error = s.error) AS ids
     FROM shown s
     ORDER BY s.messages + s.waiting DESC, s.status, s.name, s.error");
+
+/// A row if a retry would now accept one of the newest rejected messages with these ids.
+#[rustfmt::skip]
+pub(crate) const RETRYABLE: &str = concat!("
+    SELECT FROM (
+        SELECT m.message_type, m.sequence_instance_id, m.position, m.rejected_because FROM inbox_messages m
+        WHERE m.id = ANY ($1) AND m.rejected_because IS NOT NULL ORDER BY m.id DESC LIMIT $2) AS m
+    WHERE NOT ", stays_rejected!(), " LIMIT 1");
 
 /// When the messages with these ids first failed with an error of this group: not after `time`, which is
 /// `latest` to the minute, and not before `earliest`. A message that was only postponed has not failed.

@@ -111,6 +111,35 @@ fn only_lists_grow_with_stored_messages() {
     assert_constant(&["orphan"], 500, &[]);
 }
 
+/// The overview reads each stored message, but evaluates release conditions only for some.
+#[test]
+fn the_overview_checks_only_the_newest_rejected_messages_and_says_so() {
+    const NOTE: &str = "A retry would not help the newest 1,000";
+    let database = database();
+    database.execute(FINISHED);
+    let get = |path: &str| Console::new(&database, &[]).get(path).1;
+    add(&database, &["orphan", "early"], 499);
+    assert!(!get("/").contains(NOTE));
+    let [few, many] = [1, 500].map(|count| {
+        add(&database, &["orphan", "early"], count);
+        blocks(&database, &["/".to_owned()])[0]
+    });
+    let for_each_message = (many - few) / 2000;
+    assert!(for_each_message <= 12, "{for_each_message} blocks");
+
+    let deliver_first_message = |order: &str| {
+        database.execute(&format!(
+            "SELECT inbox_take('order', context_id, context_id, '', 'placed'), inbox_done()
+             FROM (SELECT * FROM sequence_instance WHERE state = 'EXPIRED' ORDER BY id {order} LIMIT 1) AS i"
+        ));
+        let page = get("/");
+        (page.contains(NOTE), page.contains("name=\"retry\""))
+    };
+    assert_eq!(deliver_first_message("ASC"), (true, false));
+    assert!(get("/messages?status=dead&name=order").contains("name=\"retry\""));
+    assert_eq!(deliver_first_message("DESC"), (false, true));
+}
+
 #[test]
 fn a_search_for_a_text_is_bounded_and_says_so() {
     let database = database();
