@@ -14,7 +14,7 @@ use pgrx::bgworkers::{
     BackgroundWorker, BackgroundWorkerBuilder, BgWorkerStartTime, DynamicBackgroundWorker,
     SignalWakeFlags,
 };
-use pgrx::pg_sys::panic::CaughtError;
+use pgrx::pg_sys::panic::{CaughtError, ErrorReport};
 use pgrx::prelude::*;
 
 use crate::settings;
@@ -85,6 +85,7 @@ fn reload_if_asked() {
 /// Starts a worker for each database, one after the other, so that one worker slot is enough.
 /// Returns false if the launcher must stop.
 fn run_round() -> bool {
+    let mut skipped = 0;
     for database in databases() {
         let started = BackgroundWorkerBuilder::new("sequential_inbox worker")
             .set_type("sequential_inbox worker")
@@ -95,14 +96,28 @@ fn run_round() -> bool {
             // SAFETY: reads this process's id.
             .set_notify_pid(unsafe { pg_sys::MyProcPid })
             .load_dynamic();
-        // If no slot is free, this round skips the database.
-        if let Ok(worker) = started
-            && !wait_for(worker)
-        {
-            return false;
+        match started.map(wait_for) {
+            Ok(true) => {}
+            Ok(false) => return false,
+            Err(_) => skipped += 1,
         }
     }
+    if skipped > 0 {
+        warn_of_no_slot(skipped);
+    }
     true
+}
+
+/// Only a worker can write `inbox_settings.last_error`, so the log is the one place for this.
+fn warn_of_no_slot(skipped: usize) {
+    ErrorReport::new(
+        PgSqlErrorCode::ERRCODE_CONFIGURATION_LIMIT_EXCEEDED,
+        "housekeeping of sequential_inbox found no free background worker slot",
+        pgrx::function_name!(),
+    )
+    .set_detail(format!("Databases skipped in this round: {skipped}."))
+    .set_hint("Increase max_worker_processes, or schedule CALL inbox_run_housekeeping().")
+    .report(PgLogLevel::WARNING);
 }
 
 /// Waits until the worker has ended. Returns false if the launcher must stop.

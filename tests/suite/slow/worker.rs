@@ -184,6 +184,26 @@ fn g13_it_does_not_prevent_dropping() {
 }
 
 #[test]
+fn g8_it_warns_if_no_worker_slot_is_free() {
+    let builder = Cluster::builder().fsync(false).preload("sequential_inbox");
+    // The launcher itself takes the only slot.
+    let builder = builder
+        .setting("max_worker_processes", "1")
+        .setting("max_logical_replication_workers", "0");
+    let cluster = builder.start().unwrap();
+    let warning = "WARNING:  housekeeping of sequential_inbox found no free background worker slot";
+    let warns = |cluster: &Cluster| {
+        let log = fs::read_to_string(cluster.log_path()).unwrap();
+        log.contains(warning) && log.contains("HINT:  Increase max_worker_processes")
+    };
+    wait_for("the warning", || warns(&cluster).then_some(()));
+
+    let (_database, mut session) = with_extension(shared());
+    wait_for_rounds(&mut session, 2);
+    assert!(!warns(shared()));
+}
+
+#[test]
 fn g8_g13_it_follows_a_reload_and_comes_back() {
     let cluster = start("1d");
     let (one, mut first) = with_extension(&cluster);
