@@ -1,7 +1,7 @@
 -- Finds stored state that contradicts itself, and incomplete grants.
 
--- Returns what looks like a contradiction. It may be none, because the functions that are called here see messages that
--- are processed in the meantime.
+-- Returns what looks like a contradiction. A row can be a false alarm: the functions that this calls take newer
+-- snapshots, so they see the effect of messages that were processed after this has read their records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
 LANGUAGE plpgsql AS $$
@@ -62,13 +62,13 @@ BEGIN
         FROM @extschema@._inbox_ring_problems() AS p;
 END $$;
 
--- Returns the roles that may call only a part of the internal functions of their access. A plain restore of an older
--- dump causes that: it creates this version of the extension, but grants only the functions of the older one.
+-- Returns the roles that lack EXECUTE on an internal function which their access needs. That happens when an older dump
+-- is restored: it creates this version of the extension, but grants only the functions that the older version had.
 -- Access: owner.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_roles_lacking_grants() RETURNS SETOF regrole
 LANGUAGE plpgsql AS $$
 DECLARE
-    -- inbox_grant() has always granted this function with each access.
+    -- Every version of inbox_grant() grants this function with every access, so it lists the roles to check.
     roles oid[] := ARRAY(
         SELECT DISTINCT a.grantee FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
         WHERE p.oid = to_regproc('@extschema@._inbox_check_text') AND a.grantee NOT IN (0, p.proowner));
@@ -79,7 +79,9 @@ BEGIN
     RETURN QUERY
         SELECT DISTINCT r.id::regrole FROM unnest(roles) AS r (id) CROSS JOIN @extschema@._inbox_objects() o
         WHERE o.is_internal AND NOT has_function_privilege(r.id, o.id, 'EXECUTE')
-          AND CASE o.access     -- two privileges show an access, so a single extra grant does not
+          -- A role's access is not stored. It takes two typical privileges to infer it, so that a single grant made by
+          -- hand does not count as the whole access.
+          AND CASE o.access
               WHEN 'any' THEN true
               WHEN 'monitor' THEN has_function_privilege(r.id, '@extschema@.inbox_check()', 'EXECUTE')
                   AND has_table_privilege(r.id, '@extschema@.inbox_consumers', 'SELECT')
@@ -88,7 +90,8 @@ BEGIN
           END;
 END $$;
 
--- Each statement has its own snapshot, because the function is volatile.
+-- Looks twice, and reports only what it finds both times, which rules out the false alarms. The second look has a new
+-- snapshot, because the function is volatile.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_check()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

@@ -1,7 +1,7 @@
--- Privileges at the end of an installation or upgrade. Those on existing objects stay as they are.
+-- Sets the privileges on the objects that an installation or upgrade has created. Existing objects keep theirs.
 
--- The objects and columns of the inbox before this script: those of the snapshot that are listed, or that the script
--- has dropped.
+-- Returns the objects and columns that the inbox had before this script. snapshot.sql has noted everything in the
+-- schema; an entry is the inbox's if it is still on our lists, or if this script has dropped it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_former_objects()
 RETURNS TABLE (catalog oid, id oid, name name, column_name name, owner oid, acl aclitem[])
 LANGUAGE sql STABLE AS $$
@@ -12,7 +12,7 @@ LANGUAGE sql STABLE AS $$
        OR pg_describe_object(s.catalog, s.id, 0) IS NULL
 $$;
 
--- What others than the owner may do now.
+-- Returns the current privileges of all roles but the owner.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_grants()
 RETURNS TABLE (grantee oid, privilege text, target text, is_grantable boolean)
 LANGUAGE sql STABLE AS $$
@@ -36,7 +36,8 @@ RETURNS text
 LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
     privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
 
--- The GRANT statements that extend the rights of each role to what this script has created.
+-- Returns the GRANT statements that let each role go on with its work, although that now needs objects which this
+-- script has created.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
 LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
@@ -44,7 +45,8 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
         SELECT a.grantee, a.privilege_type, f.name, a.is_grantable FROM former f CROSS JOIN aclexplode(f.acl) AS a
         WHERE a.grantee <> f.owner AND f.column_name IS NULL AND (a.grantee, f.name) <> (0, 'inbox_done')),
-    -- Three privileges of every version show an access, so a single extra grant does not.
+    -- A role's access is not stored. It takes three typical privileges, which every version has granted, to infer it,
+    -- so that a single grant made by hand does not count as the whole access.
     had_access AS MATERIALIZED (
         SELECT h.grantee, m.access, bool_and(h.is_grantable) AS is_grantable
         FROM (VALUES
@@ -60,10 +62,12 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         JOIN had h ON h.privilege = m.privilege AND h.name = ANY (m.any_of)
         GROUP BY h.grantee, m.access
         HAVING count(DISTINCT m.any_of) = 3),
-    -- A table on which nothing was ever granted counts as new: on Citus, new tables are created before this script.
+    -- The names that are not new. On Citus, new tables are created before this script runs and so are in the snapshot.
+    -- A table therefore also counts as new if nothing was ever granted on it.
     known (name) AS (
         SELECT concat(f.name, '.' || f.column_name) FROM former f WHERE f.acl IS NOT NULL OR f.column_name IS NOT NULL),
-    -- Each new privilege, and the older object that it serves. Without one, the role must have read all relations.
+    -- The privileges on new objects. A role gets one if it had the same privilege on the older object in `serves`. If
+    -- that is NULL, it gets it if it could read all older tables and views.
     added (privilege, name, serves) AS (
         SELECT r.privilege, r.name, CASE
             WHEN r.privilege = 'SELECT' AND r.access <> 'any' THEN NULL
@@ -118,8 +122,9 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
         SELECT * FROM @extschema@._inbox_grants()) AS m
 $$;
 
--- New objects are closed to PUBLIC, and to the roles with which Supabase serves web requests, whatever the default
--- privileges say. So is a function that was restored without its privileges.
+-- Revokes all privileges on new objects from PUBLIC, and from the roles with which Supabase serves web requests,
+-- whatever the default privileges say. Does the same for a function that was restored without its privileges, because
+-- PUBLIC could call it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_new_objects() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE

@@ -1,7 +1,8 @@
 -- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left
 -- alone.
 
--- The name of the schema only appears in front of a dot, where the documented way to rename it finds it.
+-- The manual renames the schema by replacing its name in front of a dot in each function. The name must therefore
+-- appear nowhere else, so this looks the schema up through a qualified function.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
 LANGUAGE sql STABLE AS $$
     SELECT p.pronamespace::regnamespace FROM pg_proc p WHERE p.oid = to_regprocedure('@extschema@._inbox_schema()')
@@ -31,8 +32,9 @@ LANGUAGE sql STABLE AS $$
         OR EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'sequential_inbox' AND e.extnamespace = c.relnamespace)
 $$;
 
--- Drops internal functions, except those to keep and those that another object depends on. An upgrade begins with this,
--- and ends with it when the views and triggers have let go of the rest. standalone/version.sql says what must be kept.
+-- Drops internal functions, except those in `keep` and those that another object depends on. An upgrade calls this
+-- first, and again at its end, when the new views and triggers no longer depend on the old functions.
+-- standalone/version.sql explains why the listed functions must be kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_drop_internals(keep oid[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -43,7 +45,8 @@ BEGIN
         '@extschema@._inbox_relation_privileges()', '@extschema@._inbox_schema()', '@extschema@._inbox_objects()',
         '@extschema@._inbox_drop_internals(oid[])']::regprocedure[]::oid[];
     LOOP
-        -- Those of every version have this comment, unless the inbox was restored without any.
+        -- Every version marks its internal functions with this comment. If the inbox was restored without comments,
+        -- the prefix of the name has to do.
         SELECT string_agg(p.oid::regprocedure::text, ', ') INTO unused
         FROM pg_proc p
         WHERE p.pronamespace = (SELECT @extschema@._inbox_schema()) AND p.proname ^@ '_inbox_' AND p.oid <> ALL (keep)

@@ -1,8 +1,9 @@
 -- Keeps the content of messages out of pg_stats. ANALYZE copies values there, and keeps them after their rows are gone.
 --
--- SET STATISTICS 0 stops that, but leaves what is there. The owner of a table can only remove it by altering the
--- column's type. The same type needs no rewrite, but no view may read the column. Our views are therefore replaced by
--- stubs, which keep their privileges and the views of users on top. This must run before the script defines them again.
+-- SET STATISTICS 0 stops the copying, but does not remove the values that are there. The only way for a table's owner
+-- to remove them is to alter the column's type. Altering it to the same type needs no rewrite, but fails if a view
+-- reads the column. This therefore replaces our views with stubs: dropping them would lose their privileges, and the
+-- views that users have built on them. It must run before the script defines the real views again.
 DO $$
 DECLARE
     content record;

@@ -3,7 +3,7 @@
 DO $$
 DECLARE
     messages  regclass := to_regclass('@extschema@.sequenced_message');
-    -- NULL if the inbox was an extension until now, which has all objects.
+    -- The installed version. NULL if the inbox was an extension until now; every public name is then its own.
     installed integer[] := string_to_array(substring(
         pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
     obstacles text;
@@ -20,7 +20,7 @@ BEGIN
         -- Internal objects have this comment, unless the inbox was restored without any.
         WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
             THEN comment IS DISTINCT FROM 'internal' AND obj_description(messages, 'pg_class') IS NOT NULL
-        -- The version that has added each public object.
+        -- A public object is foreign if the installed version is older than the one that has added its name.
         ELSE installed < CASE
             WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
             WHEN o.name ~ '^inbox_(take|put|done|poll|record_failure|fail_attempt|receive_batch|reset|run_housekeeping)'

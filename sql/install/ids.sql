@@ -1,8 +1,8 @@
--- Instances get odd ids and messages even ones. The operator functions take a bare bigint, so with a shared id,
--- inbox_skip() in place of inbox_skip_gap() would erase an unrelated message. Older versions counted both from 1, and
--- both therefore go on behind the highest id of either.
+-- Instances get odd ids and messages even ones. The operator functions take a bare bigint, so if an instance and a
+-- message could have the same id, calling inbox_skip() in place of inbox_skip_gap() would erase an unrelated message.
+-- Older versions counted both from 1, so both sequences continue above the highest id that either has given out.
 --
--- Citus cannot alter a distributed sequence, and gives it a new start on each node.
+-- This is skipped on Citus, which cannot alter a distributed sequence, and gives it a new start on each node.
 DO $$
 DECLARE
     is_split boolean;

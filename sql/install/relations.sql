@@ -25,8 +25,8 @@ SELECT unnest(l.names), l.edition, l.holds FROM (VALUES
 $$;
 
 -- An operator also has the privileges of the others, and "any" stands for every access. An upgrade grants a privilege
--- if its relation or column is new. If a version adds a privilege on an older relation, added_with names an object of
--- that version.
+-- only if its relation or column is new, so that it never restores one that was revoked. If a version adds a privilege
+-- on an older relation, added_with names an object that was new in that version, and the upgrade tests that instead.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_relation_privileges()
 RETURNS TABLE (access text, privilege text, name text, column_name text, added_with text)
 LANGUAGE sql IMMUTABLE AS $$

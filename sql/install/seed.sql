@@ -1,8 +1,8 @@
--- A data-only dump of inbox.sql has generation 0 of the ring until the first rotation, and so has the new inbox into
--- which it is loaded. The dump's row replaces that one, like a row of inbox_setting.
+-- Lets a data-only dump of inbox.sql be loaded into a new inbox. Until the first rotation, the dump has a row for
+-- generation 0 of the ring, and so has the new inbox. The two would collide, so the dump's row replaces the other.
 -- Access: operator.
 
--- Locks that row.
+-- Locks the row that it deletes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_replace_first_generation() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN

@@ -1,5 +1,5 @@
--- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql compares
--- with this.
+-- Notes the objects of the schema and their privileges before the script changes anything. install/access.sql and
+-- install/foreign.sql need that to tell old objects from new ones.
 DO $$
 BEGIN
     PERFORM set_config('inbox_install.snapshot', coalesce(jsonb_agg(o), '[]')::text, true)

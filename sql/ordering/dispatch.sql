@@ -1,9 +1,11 @@
--- The questions that each ordering answers in its own file. Code that handles a message asks them here.
+-- Dispatches on the ordering. Code that handles a message calls these functions, and they call the implementation in
+-- arrival.sql, conditions.sql or position.sql.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
 
--- Whether a failed message holds others back merely by being stored. Then they may run when it leaves its instance.
+-- Whether a failed message holds others back merely by being stored in their instance. If so, whoever moves it to
+-- another instance must release them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
@@ -22,9 +24,10 @@ BEGIN
     END;
 END $$;
 
--- Whether a message that has to wait may run once the READY and WAITING messages are processed. An instance that was
--- cut off lets it wait then, because it has come in order: its predecessors were only stored instead of handled, as
--- during a pause. Expects such an instance, locked.
+-- Whether a message that has to wait can run once the READY and WAITING messages are processed. An instance that has
+-- expired or was closed by an operator normally rejects a message that has to wait. It accepts such a one, because that
+-- has arrived in order: its predecessors were only stored instead of handled, as during a pause. Expects the instance
+-- to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
 RETURNS boolean
@@ -90,7 +93,8 @@ BEGIN
     END IF;
 END $$;
 
--- Returns where a failure stands, and why its sequence rejects it, if it does. Opens a line that it holds up.
+-- Returns the place of a failed message, and the reason if its sequence rejects it. With arrival ordering, it also
+-- reopens the instance if later messages must wait for this one.
 --
 --     known   the record that the message already has
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_failure(
@@ -111,7 +115,7 @@ BEGIN
     END IF;
 END $$;
 
--- Whether a rejected message can have its place after all, because nobody else has it.
+-- Whether a rejected message can take its position now, because no other message has it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_place_is_free(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message)
 RETURNS boolean
@@ -122,7 +126,7 @@ BEGIN
             declared, instance, message.message_type, message.idempotence_id, message.position) IS NULL;
 END $$;
 
--- Which waiting messages are released.
+-- Returns the waiting messages of an instance that may run now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_releasable(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, is_recording boolean)
 RETURNS bigint[]
@@ -144,8 +148,8 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_is_complete(declared, instance)
 END $$;
 
--- What the waiting messages of these types wait for. A view does not protect the functions that it calls from the
--- search_path of its user, so this one sets its own.
+-- Returns what the waiting messages of these types wait for. Views call this, and it would run with the search_path of
+-- whoever reads them, so it sets its own.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_waits_for(instance bigint, types text[]) RETURNS text[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
@@ -160,8 +164,9 @@ BEGIN
     END;
 END $$;
 
--- Whether skipping a message of this type can release others. With conditions, only the first one of a type can, and
--- looking at a few skipped messages is much cheaper than looking at all that wait.
+-- Whether skipping a message of this type can release others. With conditions, the first skipped message of a type
+-- satisfies every condition that names it, so a second one releases nothing. Looking for the first among 20 skipped
+-- messages is much cheaper than checking all that wait.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_skip_may_release(
     declared @extschema@.sequence_type, instance bigint, type text)
@@ -228,14 +233,16 @@ BEGIN
     ELSIF instance.state = 'OPEN' AND @extschema@._inbox_is_complete(declared, instance.id, has_stored) THEN
         PERFORM @extschema@._inbox_close_instances(declared, ARRAY[instance.id]);
     ELSIF has_stored AND declared.ordering <> 'arrival' AND @extschema@._inbox_was_cut_off(instance) THEN
-        -- What they waited for has failed (see _inbox_follows_stored), and this instance does not expire again.
+        -- The stored predecessor of the waiting messages has failed (see _inbox_follows_stored). The instance has
+        -- already ended and will not expire again, so they would wait for ever.
         PERFORM @extschema@._inbox_reject_waiting(
             declared, instance.id, @extschema@._inbox_ended_reason('waits for one that has failed'));
     END IF;
     RETURN false;
 END $$;
 
--- Applies a changed declaration to a locked instance. Dead letters may hold their line back again.
+-- Applies a changed declaration to a locked instance. If on_failure has become 'block', a dead letter holds back its
+-- line again, so a closed arrival instance is reopened.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_reconsider(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
@@ -257,7 +264,7 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    expiry timestamptz := now + declared.retention;     -- a stream was to be kept for ever
+    expiry timestamptz := now + declared.retention;     -- for a stream's instance, which has no date yet
 BEGIN
     PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
     IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
@@ -271,7 +278,8 @@ BEGIN
     WHERE i.id = instance;
 END $$;
 
--- Finds the new messages of a batch that are simple cases. An ordering is free to plan none.
+-- Plans the new messages of a batch that set-based steps can handle. Those that the plan leaves out go through single
+-- calls, so an ordering need not plan any.
 --
 --     fresh          the subscripts of the new messages
 --     will_process   whether the caller runs those that may run
@@ -302,7 +310,7 @@ BEGIN
     WHERE may_store OR p.state = 'PROCESSED';
 END $$;
 
--- Which instances such a plan has completed.
+-- Of the instances in which a batch has processed messages, returns those that are complete now.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
