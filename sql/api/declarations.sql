@@ -189,48 +189,64 @@ BEGIN
         ) AS c (rule));
 END $$;
 
--- Returns the instances in which a new declaration can have an effect, and maybe some of other sequences. All consumers
--- wait meanwhile, so a change that is not in this table, such as a new retention or a new type, reads no message:
+-- Returns the instances of a sequence that store certain messages, and maybe some of other sequences. It reads stored
+-- messages by their type, so that it skips the finished instances and the backlog of other sequences.
 --
---     the change                         affects the instances with
---     --------------------------------   -----------------------------------------------------------------
---     a type's condition or options      a waiting message of that type
---     on_failure                         a failure, which now holds back its successors, or no longer does
---     a type becomes optional or final   a failure, because they may be complete now
---     recording                          a waiting message or a failure
---
--- It reads stored messages by their type, so that it skips the finished instances and the backlog of other sequences.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_affected_instances(
-    known @extschema@.sequence_type, declared @extschema@.sequence_type)
+--     waiting_types   the types whose waiting messages count. NULL stands for all
+--     with_failures   whether failed messages count
+CREATE OR REPLACE FUNCTION @extschema@._inbox_instances_with(sequence text, waiting_types text[], with_failures boolean)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
-    is_recording     boolean := @extschema@._inbox_is_recording(declared);
-    changed_types    text[] := @extschema@._inbox_changed_types(known, declared);
-    affects_failures boolean := is_recording OR known.on_failure <> declared.on_failure OR CASE declared.ordering
-        WHEN 'conditions' THEN NOT known.required_types <@ declared.required_types
-        ELSE NOT known.required_types @> declared.required_types
-    END;
-    affects_waiting  boolean;
-    type             text := '';
-    instances        bigint[] := ARRAY(     -- the type of an invalid message can belong to another sequence
+    type         text := '';
+    with_waiting boolean;
+    instances    bigint[] := ARRAY(     -- the type of an invalid message can belong to another sequence
         SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
-        WHERE affects_failures AND (m.invalid ->> 'consumer') COLLATE "C" = declared.name AND m.invalid IS NOT NULL);
+        WHERE with_failures AND (m.invalid ->> 'consumer') COLLATE "C" = sequence AND m.invalid IS NOT NULL);
 BEGIN
     LOOP
         SELECT m.message_type INTO type FROM @extschema@.sequenced_message m WHERE m.message_type > type
         ORDER BY m.message_type LIMIT 1;
         EXIT WHEN NOT FOUND;
-        affects_waiting := is_recording OR type = ANY (changed_types);
-        CONTINUE WHEN (affects_waiting OR affects_failures) IS NOT TRUE
-            OR @extschema@._inbox_sequence_of(type) <> declared.name;
+        with_waiting := waiting_types IS NULL OR type = ANY (waiting_types);
+        CONTINUE WHEN (with_waiting OR with_failures) IS NOT TRUE OR @extschema@._inbox_sequence_of(type) <> sequence;
         instances := instances || ARRAY(
             SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND num_nulls(m.sequence_instance_id) = 0
-              AND CASE m.state WHEN 'WAITING' THEN affects_waiting WHEN 'FAILED' THEN affects_failures END
+              AND CASE m.state WHEN 'WAITING' THEN with_waiting WHEN 'FAILED' THEN with_failures END
               AND (m.rejected AND m.rejected_because = 'instance_ended') IS NOT TRUE);     -- it needs an operator
     END LOOP;
     RETURN instances;
+END $$;
+
+-- The same for any waiting or failed message.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_unfinished_instances(sequence text) RETURNS bigint[]
+LANGUAGE sql AS $$ SELECT @extschema@._inbox_instances_with(sequence, NULL, true) $$;
+
+-- Returns the instances in which a new declaration can have an effect. All consumers wait meanwhile, so a change that
+-- is not in this table, such as a new retention or a new type, reads no message:
+--
+--     the change                         affects the instances with
+--     --------------------------------   -----------------------------------------------------------------
+--     recording                          a waiting message or a failure
+--     a type's condition or options      a waiting message of that type
+--     on_failure                         a failure, which now holds back its successors, or no longer does
+--     a type becomes optional or final   a failure, because they may be complete now
+CREATE OR REPLACE FUNCTION @extschema@._inbox_affected_instances(
+    known @extschema@.sequence_type, declared @extschema@.sequence_type)
+RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+DECLARE
+    completes_sooner boolean := CASE declared.ordering
+        WHEN 'conditions' THEN NOT known.required_types <@ declared.required_types
+        ELSE NOT known.required_types @> declared.required_types
+    END;
+BEGIN
+    IF @extschema@._inbox_is_recording(declared) THEN
+        RETURN @extschema@._inbox_unfinished_instances(declared.name);
+    END IF;
+    RETURN @extschema@._inbox_instances_with(declared.name, @extschema@._inbox_changed_types(known, declared),
+        with_failures => known.on_failure <> declared.on_failure OR completes_sooner);
 END $$;
 
 -- Takes the lock of declarations for a change: sequence_instance in SHARE ROW EXCLUSIVE mode. It waits for the

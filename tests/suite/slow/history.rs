@@ -68,7 +68,7 @@ const CALLS: &[&str] = &[
     "inbox_close(inbox_sequence('order', 'waits'))",
     r#"inbox_declare_sequence('order', '14 days', types() || '{"type": "returned"}')"#,
     r#"inbox_declare_sequence('order', '14 days', types() || '{"type": "returned", "optional": true}')"#,
-    "inbox_declare_sequence('order', '14 days', types() #- '{3, releaseCondition}')",
+    "inbox_declare_sequence('order', '14 days', jsonb_set(types(), '{3, releaseCondition}', 'null'))",
     "inbox_declare_sequence('order', '30 days', types())",
     "inbox_declare_sequence('order', '7 days', types())",
     "inbox_declare_sequence('order', '14 days', types() - 3), inbox_housekeeping()",
