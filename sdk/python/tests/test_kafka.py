@@ -141,11 +141,14 @@ def test_bad_content_is_a_dead_letter_and_other_errors_repeat(name: str, topic: 
 
 
 def test_a_header_that_confluent_kafka_cannot_read_stops_nothing(topic: Topic) -> None:
+    for _ in range(20):  # so that the interpreter has optimized the code that reads them
+        topic.send("a")
     topic.send_header(b"\xff")
     topic.send("b")
     with started("psycopg2", size=2) as stack:
-        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(ledger))
-    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["b"], 2, 1)
+        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: "b" in ledger()))
+    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["a", "b"], 22, 1)
+    assert value("SELECT headers ->> 'identity_error' FROM inbox.sequenced_message") == "SystemError"  # at the call itself
 
 
 @mark.parametrize(("name", "concurrency"), [("django", 2), ("psycopg2", 1), ("asyncpg", 2)])

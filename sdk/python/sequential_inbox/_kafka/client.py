@@ -1,6 +1,7 @@
 """The calls of confluent-kafka. They block, and must come from one thread, because close() frees what poll() uses."""
 
 import logging
+import operator
 from typing import Any
 
 from .._message import Message
@@ -56,7 +57,9 @@ def read(record: Any) -> Message:
     payload, key = record.value(), record.key()
     place = {"kafka_record": f"{record.topic()}-{record.partition()}@{record.offset()}"}
     try:
-        headers = dict(record.headers() or []) | place  # of two with one name, the last counts
-    except (SystemError, UnicodeDecodeError) as error:  # a name is not UTF-8, and a second call would crash the process
+        # If a name is not UTF-8, headers() sets an error, but returns a list whose use crashes the process. call() always
+        # notices that error, unlike a direct call that the interpreter has optimized.
+        headers = dict(operator.call(record.headers) or []) | place  # of two with one name, the last counts
+    except (SystemError, UnicodeDecodeError) as error:
         return unidentified(Message(None, payload=payload, message_key=key, headers=place), error)
     return Message(headers.get("id"), key or None, payload, type=record.topic(), message_key=key, headers=headers)
