@@ -90,11 +90,13 @@ function messageOf(record: KafkaRecord): Delivery {
 /** Rejects unless the record's content is at fault. */
 async function identified(read: Delivery, identify: Identify): Promise<Delivery> {
   const message = checkedMessage(read, false);
+  let result: Identity;
   try {
-    const result = await identify(copyOf(message));
-    if (typeof result !== "object" || result === null) throw wrongType("the result of identify", "a message", result);
-    const { id, context, type, position } = result;
-    return checkedMessage({ ...message, id, context, type, position }, false);
+    result = await identify(copyOf(message));
+    if (typeof result === "object" && result !== null) {
+      const { id, context, type, position } = result;
+      return checkedMessage({ ...message, id, context, type, position }, false);
+    }
   } catch (error) {
     const decision = decisionOf(error);
     if (decision ? !(decision instanceof Permanent) : !isBadContent(error)) throw error;
@@ -102,4 +104,5 @@ async function identified(read: Delivery, identify: Identify): Promise<Delivery>
     const { payload, messageKey, headers } = message;
     return { id: null, payload, messageKey, headers: { ...headers, identity_error: classOf(error) } };
   }
+  throw wrongType("the result of identify", "a message", result); // a missing `return` must not dead-letter a whole topic
 }

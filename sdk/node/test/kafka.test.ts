@@ -76,7 +76,6 @@ const badContent: [string, Identify][] = [
   ["Permanent", () => Promise.reject(new Permanent("secret"))],
   ["Error", () => Promise.reject(new Error("wrapped", { cause: new SyntaxError("secret") }))],
   ["TypeError", () => ({ id: 1.5 })],
-  ["TypeError", () => "only an id" as never],
 ];
 
 test("bad content makes one dead letter, and the other records run", async () => {
@@ -112,6 +111,12 @@ test("any other error of identify repeats the record, and skips nothing", async 
   }));
   assert.deepEqual((await ledger()).sort(), ["m0", "m1", "m2", "m3"]);
   assert.equal(logger.lines.filter((it) => /the record orders-3@\d will be repeated after \w+$/.test(it)).length, 4);
+});
+
+test("an identify without a result makes no dead letter", async () => {
+  const polls = pollsOf(billing(book, { logger: memoryLogger() }), () => undefined as never);
+  assert.equal(await polls.deliver([record(0, "{}", "m")], AbortSignal.abort()), false);
+  assert.deepEqual(await column("SELECT id FROM inbox.inbox_messages"), []);
 });
 
 test("after the stop, a poll finishes, but is not repeated", async () => {

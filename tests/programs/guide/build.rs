@@ -44,6 +44,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         let code: String = blocks.filter_map(|it| it.split("```").next()).collect();
         fs::write(out.join(file), code)?;
     }
+    let mut blocks = PROGRAMS[0].1.split("```");
+    let kafka = blocks.find_map(|it| it.strip_prefix("rust,no_run"));
+    let kafka = kafka.ok_or("the README's lines for Kafka")?;
+    fs::write(out.join("readme_kafka.rs"), format!("{{ {kafka} }}"))?;
     for (file, source) in SOURCES {
         let block = source.split("```").find_map(|it| it.strip_prefix("no_run"));
         let lines = block.ok_or(file)?.split_inclusive('\n');

@@ -4,6 +4,7 @@ use std::fs;
 
 use inbox_test_support::inbox::Session;
 use nix::sys::signal::Signal;
+use sequential_inbox_client::consumer::Consumer;
 
 use crate::{
     CLUSTER, faults,
@@ -14,6 +15,12 @@ use crate::{
 
 fn file_of_guide(path: &str) -> String {
     fs::read_to_string(format!("{GUIDES}/{path}")).expect(path)
+}
+
+#[expect(dead_code, reason = "the README's lines only have to compile")]
+async fn readme(orders: Consumer<sqlx::PgPool>) -> anyhow::Result<()> {
+    include!(concat!(env!("OUT_DIR"), "/readme_kafka.rs"));
+    Ok(())
 }
 
 #[test]
