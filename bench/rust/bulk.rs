@@ -40,7 +40,7 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
     }
 }
 
-/// The second part of an id is the message's place in its order, which ../src/bulk.rs declares. The time of the poll
+/// The second part of an id is the message's place in its order, which ../src/conditions.rs declares. The time of the poll
 /// becomes a fourth part, which a topic with resends cannot afford.
 fn identify_step(message: &mut Message<'_>, is_timed: bool) -> Result<(), HandlerError> {
     let step = match message.id.split('/').nth(1) {

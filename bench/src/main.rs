@@ -5,6 +5,7 @@ mod aged;
 mod aging;
 mod bulk;
 mod compare;
+mod conditions;
 mod document;
 mod growth;
 mod guides;
@@ -68,11 +69,12 @@ const SEPARATE: [(&str, Benchmark); 4] = [
 ];
 
 /// These share a server, so that the inbox is aged once. The last one changes its runs.
-const AGED: [(&str, Benchmark); 6] = [
+const AGED: [(&str, Benchmark); 7] = [
     ("upgrade", aged::upgrade),
     ("aged", aged::lookups),
     ("guides", guides::tables),
     ("guides/bulk", bulk::table),
+    ("guides/conditions", conditions::table),
     ("kafka", kafka::tables),
     ("sustained", sustained::table),
 ];
