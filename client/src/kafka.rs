@@ -9,7 +9,12 @@
 //! # }
 //! ```
 
-use std::{fmt, future::pending, pin::pin, thread};
+use std::{
+    fmt,
+    future::{Ready, pending, ready},
+    pin::pin,
+    thread,
+};
 
 use futures_util::{
     StreamExt,
@@ -63,7 +68,7 @@ pub enum Error {
 ///
 /// A message's id is the record's last header `id`, its context is the Kafka key, and its type is the topic's name. The
 /// added header `kafka_record` has its topic, partition and offset. A record without an id becomes a dead letter.
-pub struct Kafka<I = ()> {
+pub struct Kafka<I = fn(&mut Message<'_>) -> Ready<Result<(), HandlerError>>> {
     config: ClientConfig,
     topics: Vec<String>,
     identify: I,
@@ -73,17 +78,11 @@ impl Kafka {
     /// The configuration needs `bootstrap.servers` and `group.id`. A new group starts at the oldest record, unless you
     /// set `auto.offset.reset`. For TLS, add `rdkafka` with its feature `ssl` to your dependencies.
     #[must_use]
-    pub fn new<T: IntoIterator<Item: Into<String>>>(
-        config: &ClientConfig,
-        topics: T,
-    ) -> Kafka<impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + use<T>> {
-        async fn keep(_: &mut Message<'_>) -> Result<(), HandlerError> {
-            Ok(())
-        }
-        Kafka {
+    pub fn new(config: &ClientConfig, topics: impl IntoIterator<Item: Into<String>>) -> Self {
+        Self {
             config: config.clone(),
             topics: topics.into_iter().map(Into::into).collect(),
-            identify: keep,
+            identify: |_| ready(Ok(())),
         }
     }
 }
