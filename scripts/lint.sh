@@ -22,8 +22,9 @@ clippy)
     ;;
 doc)
     export RUSTDOCFLAGS=-Dwarnings
-    # With the demo, pgrx can use the bindings of the debug build.
-    cargo doc --no-deps "${extension_crate[@]}" --package=sequential-inbox-demo
+    # Only maintainers read the extension's, and its dependencies take minutes. With the demo, pgrx can use the bindings
+    # of the debug build.
+    ! with_repeats || cargo doc --no-deps "${extension_crate[@]}" --package=sequential-inbox-demo
     cargo doc --no-deps --workspace --exclude="$extension" --all-features
     ;;
 scripts)
