@@ -115,14 +115,12 @@ slow_inbox() {
     suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools:: --skip needs_cpu::
 }
 
-services() {
-    suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --
-    suite "sdk/node" scripts/sdk/node.sh test # here, because `clients` takes longest
-}
+services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
 
 clients() {
     suite "sdk/spring" scripts/sdk/spring.sh test
     suite "sdk/python" scripts/sdk/python.sh test
+    suite "sdk/node" scripts/sdk/node.sh test
     # Its leases last only seconds, so it comes last, when the brokers no longer need the CPUs.
     suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
 }
