@@ -18,6 +18,10 @@ use crate::{
 
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// After a crash, polls alternate between one suspect and a few other messages. For so long after a suspect, they count
+/// as a backlog.
+const AFTER_SUSPECT: Duration = Duration::from_secs(1);
+
 pub(super) type Contexts = HashSet<Option<String>>;
 
 /// What a poll has found.
@@ -43,6 +47,7 @@ pub(super) struct Trickle {
 #[derive(Debug, Default)]
 struct State {
     paused_until: Option<Instant>,
+    suspect_at: Option<Instant>,
     /// Whether a `put` or a finished list is waiting for a poll. That goes before the pause.
     owes_poll: bool,
     /// Those of the lists that the next poll follows up.
@@ -74,11 +79,17 @@ impl Trickle {
         mem::take(&mut state.finished)
     }
 
+    pub(super) fn note_suspect(&self) {
+        lock(&self.state).suspect_at = Some(Instant::now());
+    }
+
     pub(super) fn end_poll(&self, followed: &Contexts, jobs: &[Job<'_>]) -> Flow {
         if jobs.is_empty() {
             return Flow::Backlog;
         }
-        if !self.is_short(jobs) || !followed.is_disjoint(&contexts(jobs)) {
+        let suspect_at = lock(&self.state).suspect_at;
+        let has_suspects = suspect_at.is_some_and(|it| it.elapsed() < AFTER_SUSPECT);
+        if has_suspects || !self.is_short(jobs) || !followed.is_disjoint(&contexts(jobs)) {
             lock(&self.state).paused_until = None;
             self.interrupted.notify_one();
             return Flow::Backlog;

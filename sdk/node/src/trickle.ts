@@ -7,6 +7,8 @@
 import { now } from "./time.js";
 
 export const PAUSE_MS = 100;
+/** After a crash, polls alternate between one suspect and a few other messages. For so long, they count as a backlog. */
+const AFTER_SUSPECT_MS = 1000;
 
 /**
  * What a poll has found. The broker's reader yields only to a backlog, and all polls for a single-message handler count
@@ -21,6 +23,7 @@ export class Trickle {
   readonly #enough: number;
   readonly #pauseMs: number;
   #pausedUntil = -Infinity;
+  #suspectAt = -Infinity;
   /** Whether a put or a finished list is waiting for a poll. That goes before the pause. */
   #owesPoll = false;
   /** The contexts that the next poll follows up, and those that the running one does. */
@@ -47,9 +50,14 @@ export class Trickle {
     this.#finished = new Set();
   }
 
+  noteSuspect(): void {
+    this.#suspectAt = now();
+  }
+
   endPoll(contexts: Contexts): Flow {
     if (contexts.length === 0) return "backlog";
-    if (!this.isShort(contexts) || contexts.some((it) => this.#followed.has(it))) {
+    const hasSuspects = now() < this.#suspectAt + AFTER_SUSPECT_MS;
+    if (hasSuspects || !this.isShort(contexts) || contexts.some((it) => this.#followed.has(it))) {
       this.#pausedUntil = -Infinity;
       return "backlog";
     }

@@ -175,10 +175,11 @@ export class Workers {
     const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // A poll would have returned a second context if one were due, so the next one would be empty.
     if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
+    const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
+    if (suspect !== undefined) this.#trickle.noteSuspect();
     const contexts = contextsOf(jobs);
     const flow = this.#trickle.endPoll(contexts);
     this.#setHadResult(jobs.length > 0 && flow === "backlog");
-    const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect === undefined) {
       for (const share of spread(jobs, this.#trickle.isShort(contexts) ? 1 : workers)) void start(share, flow);
     } else if (gate.isClosed()) {

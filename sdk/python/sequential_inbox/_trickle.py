@@ -12,6 +12,8 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 PAUSE_SECONDS = 0.1
+# After a crash, polls alternate between one suspect and a few other messages. For so long, they count as a backlog.
+AFTER_SUSPECT_SECONDS = 1
 
 Contexts = Sequence[str | None]  # one for each message
 
@@ -30,7 +32,7 @@ class Trickle:
     def __init__(self, enough: int, pause: float) -> None:
         self.enough, self.pause = enough, pause
         self.lock = threading.Lock()
-        self.paused_until = -math.inf
+        self.paused_until = self.suspect_at = -math.inf
         self.owes_poll = False  # a put or a finished list is waiting for one, which goes before the pause
         self.finished: set[str | None] = set()  # the contexts that the next poll follows up
         self.followed: set[str | None] = set()  # those that the running poll does
@@ -42,10 +44,14 @@ class Trickle:
         with self.lock:
             self.owes_poll, self.followed, self.finished = False, self.finished, set()
 
+    def note_suspect(self) -> None:
+        self.suspect_at = time.monotonic()
+
     def end_poll(self, contexts: Contexts) -> Flow:
         if not contexts:
             return Flow.BACKLOG
-        if not self.is_short(contexts) or not self.followed.isdisjoint(contexts):
+        has_suspects = time.monotonic() < self.suspect_at + AFTER_SUSPECT_SECONDS
+        if has_suspects or not self.is_short(contexts) or not self.followed.isdisjoint(contexts):
             self.paused_until = -math.inf
             return Flow.BACKLOG
         self.paused_until = time.monotonic() + self.pause

@@ -178,6 +178,8 @@ class Workers:
                 return await self.leases.give_back(due)
         finally:
             gate.leave(self)
+        if due and due[0].message.alone:
+            self.trickle.note_suspect()
         polled, contexts = contexts_of(due or []), runs(due or [])
         flow, lists = self.trickle.end_poll(polled), 1 if self.trickle.is_short(polled) else idle
         self.had_result = bool(due) and flow is Flow.BACKLOG
