@@ -188,6 +188,15 @@ mod tests {
     }
 
     #[test]
+    fn polls_after_a_suspect_never_pause() {
+        let trickle = trickle(true);
+        for context in 0..3 {
+            trickle.note_suspect();
+            assert_eq!(run(&trickle, [context]), Flow::Backlog);
+        }
+    }
+
+    #[test]
     fn long_polls_and_single_message_handlers_never_pause() {
         for (trickle, length) in [(trickle(true), 100), (trickle(false), 1)] {
             for start in [0, 100, 200] {

@@ -38,6 +38,14 @@ test("a chain in a trickle needs no pause", () => {
   for (let other = 2; other <= 10; other++) assert.equal(run(trickle, [0, other]), "backlog");
 });
 
+test("polls after a suspect never pause", () => {
+  const trickle = new Trickle(100, HOUR_MS);
+  for (const context of [0, 1, 2]) {
+    trickle.noteSuspect();
+    assert.equal(run(trickle, [context]), "backlog");
+  }
+});
+
 test("long polls and single-message handlers never pause", () => {
   for (const [enough, length] of [[100, 100], [0, 1]] as const) {
     const trickle = new Trickle(enough, HOUR_MS);

@@ -35,6 +35,13 @@ def test_a_chain_in_a_trickle_needs_no_pause() -> None:
     assert {run(trickle, [0, other]) for other in range(2, 11)} == {Flow.BACKLOG}
 
 
+def test_polls_after_a_suspect_never_pause() -> None:
+    trickle = Trickle(100, HOUR)
+    for context in range(3):
+        trickle.note_suspect()
+        assert run(trickle, [context]) is Flow.BACKLOG
+
+
 @mark.parametrize(("enough", "length"), [(100, 100), (0, 1)])
 def test_long_polls_and_single_message_handlers_never_pause(enough: int, length: int) -> None:
     trickle = Trickle(enough, HOUR)
