@@ -33,7 +33,8 @@ compile_all() {
     run "rustdoc" scripts/lint.sh doc
 }
 
-compile_pgrx() { run "compiling for cargo pgrx test" scripts/check/pgrx.sh build; }
+# It installs nothing, so `cargo pgrx test` can use the private Postgres meanwhile.
+compile_release() { run "compiling the extension for release" scripts/install-extension.sh release target/built; }
 
 install_tools() {
     run "building the examples" scripts/setup/examples.sh
@@ -108,19 +109,24 @@ checks_with_tools() {
     fi
 }
 
+pgrx_tests() { suite "cargo pgrx test" scripts/check/pgrx.sh; }
+
 slow_inbox() {
-    checks_with_tools
-    plans_and_links
-    general_path
     suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools:: --skip needs_cpu::
 }
 
 services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
 
-clients() {
+spring_node_and_checks() {
     suite "sdk/spring" scripts/sdk/spring.sh test
-    suite "sdk/python" scripts/sdk/python.sh test
     suite "sdk/node" scripts/sdk/node.sh test
+    checks_with_tools
+    plans_and_links
+    general_path
+}
+
+python_and_conformance() {
+    suite "sdk/python" scripts/sdk/python.sh test
     # Its leases last only seconds, so it comes last, when the brokers no longer need the CPUs.
     suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
 }
@@ -138,10 +144,11 @@ second_tier() {
     ! am_root || tools+=(sudo) # for cargo pgrx test
     need "${tools[@]}"
     need_newer_node
-    together release_extension compile_all compile_pgrx install_tools
-    together slow_inbox services clients
+    together compile_release compile_all pgrx_tests install_tools
+    release_extension
+    # These take about equally long. A group that ran on alone would leave the CPUs half idle.
+    together slow_inbox services spring_node_and_checks python_and_conformance
     tests_that_need_cpu
-    suite "cargo pgrx test" scripts/check/pgrx.sh test
 }
 
 # Shortcuts
