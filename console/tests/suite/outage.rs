@@ -6,7 +6,8 @@ use inbox_test_support::{Database, wait_for};
 use serde_json::{Value, json};
 
 use crate::{
-    CRASH, Console, assert_cards, browser::Browser, cluster, inspect, named, shop, visible,
+    CRASH, Console, assert_cards, browser::Browser, cluster, inspect, named, shop, trials::succeed,
+    visible,
 };
 
 #[test]
@@ -53,6 +54,8 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.wait_for("Skipped 1 message.");
     click("Retry 200 no mailbox for #");
     browser.wait_for("Retried 200 messages.");
+    // Due messages that no worker fetches would get a card of their own after a minute.
+    succeed(&database, "mail", 200);
     // On a slow machine, one request may not get through all of them.
     let dead = || database.value::<i64>("SELECT count(*) FROM inbox_dead_letters");
     while dead() > 0 {
@@ -71,6 +74,8 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.wait_for("This skips position 2.");
     click("Skip 1 gap for good");
     browser.wait_for("Skipped 1 gap.");
+    succeed(&database, "ledger", 4);
+    browser.open(&console.url("/"));
     browser.wait_for("Nothing is stuck.");
     let polled = || database.value::<i64>("SELECT count(*) FROM inbox_poll('payments', 5)");
     assert_eq!(polled(), 0);
@@ -81,8 +86,6 @@ fn the_repair_takes_at_most_ten_clicks() {
 
     let skipped = "SELECT array_agg(idempotence_id) FROM sequenced_message WHERE state = 'SKIPPED'";
     assert_eq!(database.value::<Vec<String>>(skipped), ["charge-0"]);
-    let ledger = "SELECT array_agg(id) FROM inbox_poll('ledger')";
-    assert_eq!(database.value::<Vec<String>>(ledger).len(), 4);
 }
 
 #[test]

@@ -121,6 +121,10 @@ fn each_outcome_is_counted_and_an_error_is_only_text() {
           1 not run yet; 1 skipped. Expect some of the rest to fail again."
         ]
     );
+    // However slow this test is, the one that has not run is not due for long.
+    database.execute(
+        "UPDATE sequenced_message SET state_changed_at = now() + interval '1 day' WHERE state = 'READY'",
+    );
     assert_cards(
         &console,
         &["42 dead letters timeout", "20 dead letters bounced"],
