@@ -40,7 +40,7 @@ async fn bulk(_: &mut PgConnection, list: &[Message<'_>], (): ()) -> anyhow::Res
 
 /// Processes a list with a duplicate, and one that fails.
 async fn process_lists(database: &Inbox) {
-    let consumer = inbox(sqlx_pool(database)).bulk_consumer("lists", bulk, ());
+    let consumer = inbox(sqlx_pool(database)).bulk_consumer("traced-lists", bulk, ());
     let headers = json!({"traceparent": format!("00-{TRACE}-b7ad6b7169203331-01")});
     let message = |id| Message::new("placed", id, b"SECRET").headers(headers.clone());
     consumer
@@ -182,7 +182,8 @@ async fn each_attempt_is_counted_and_is_a_span_in_the_trace_of_its_message() {
         for (attributes, count) in points {
             let [name, outcome] = ["messaging.destination.name", "inbox.outcome"]
                 .map(|it| value(attributes.iter().copied(), it));
-            if ["lists", "traced"].contains(&&*name) {
+            // The provider is global, so it also counts the consumers of tests that run meanwhile.
+            if name.starts_with("traced") {
                 counts.push(format!("{} {name} {outcome} {count}", metric.name()));
             }
         }
@@ -190,11 +191,11 @@ async fn each_attempt_is_counted_and_is_a_span_in_the_trace_of_its_message() {
     counts.sort();
     let expected = ["client.consumed.messages", "process.duration"].map(|it| {
         [
-            "lists not_taken 1",
-            "lists processed 3",
-            "lists retry 1",
             "traced processed 2",
             "traced retry 1",
+            "traced-lists not_taken 1",
+            "traced-lists processed 3",
+            "traced-lists retry 1",
         ]
         .map(|count| format!("messaging.{it} {count}"))
     });
