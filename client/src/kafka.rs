@@ -2,7 +2,7 @@
 //!
 //! ```no_run
 //! # use sequential_inbox_client::{consumer::{Consumer, Pool}, kafka::{ClientConfig, Error, Kafka}};
-//! # async fn serve(orders: Consumer<impl Pool>) -> Result<(), Error> {
+//! # async fn example(orders: Consumer<impl Pool>) -> Result<(), Error> {
 //! let mut config = ClientConfig::new();
 //! config.set("bootstrap.servers", "localhost:9092").set("group.id", "shop");
 //! Kafka::new(&config, ["orders"]).run(&orders, tokio::signal::ctrl_c()).await
@@ -91,8 +91,9 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     /// Sets a function that can change the id, context, type and position of each message. For a plain consumer, it
     /// must drop the context. Changes to other fields are ignored.
     ///
-    /// ```
+    /// ```no_run
     /// # use sequential_inbox_client::kafka::{ClientConfig, Kafka};
+    /// # fn example() {
     /// #[derive(serde::Deserialize)]
     /// struct Event {
     ///     id: String,
@@ -102,6 +103,8 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     ///     message.id = message.parse::<Event>()?.id.into();
     ///     Ok(())
     /// });
+    /// # drop(kafka);
+    /// # }
     /// ```
     ///
     /// If it returns [`Permanent`](crate::Permanent), as [`Message::parse`] does, or an error of serde_json or of the

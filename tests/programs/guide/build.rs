@@ -16,14 +16,15 @@ const PROGRAMS: [(&str, &str); 3] = [
     ("front_page.rs", include_str!("../../../client/README.md")),
 ];
 
-/// Each has a `no_run` program in its rustdoc, which becomes an expression for its function `example`.
-const SOURCES: [(&str, &str); 3] = [
-    ("inbox.rs", include_str!("../../../client/src/inbox.rs")),
-    ("call.rs", include_str!("../../../client/src/inbox/call.rs")),
+/// Each `no_run` program in their rustdoc becomes an expression for its function `example`, in a file such as `inbox-1.rs`.
+const SOURCES: [(&str, &str); 4] = [
+    ("inbox", include_str!("../../../client/src/inbox.rs")),
+    ("call", include_str!("../../../client/src/inbox/call.rs")),
     (
-        "install.rs",
+        "install",
         include_str!("../../../client/src/inbox/install.rs"),
     ),
+    ("kafka", include_str!("../../../client/src/kafka.rs")),
 ];
 
 /// The files of each page go into one folder, and with the page's diff into another, such as `rust-bulk`.
@@ -48,14 +49,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let kafka = blocks.find_map(|it| it.strip_prefix("rust,no_run"));
     let kafka = kafka.ok_or("the README's lines for Kafka")?;
     fs::write(out.join("readme_kafka.rs"), format!("{{ {kafka} }}"))?;
-    for (file, source) in SOURCES {
-        let block = source.split("```").find_map(|it| it.strip_prefix("no_run"));
-        let lines = block.ok_or(file)?.split_inclusive('\n');
-        let code = lines.map(|it| it.trim_start_matches([' ', '/', '!', '#']));
-        fs::write(
-            out.join(file),
-            format!("{{ {} example }}", String::from_iter(code)),
-        )?;
+    for (name, source) in SOURCES {
+        let blocks = source
+            .split("```")
+            .filter_map(|it| it.strip_prefix("no_run"));
+        for (number, block) in (1..).zip(blocks) {
+            let expression = format!("{{ {} example }}", code_of_rustdoc(block));
+            fs::write(out.join(format!("{name}-{number}.rs")), expression)?;
+        }
     }
     for (folder, page) in GUIDES {
         let mut files = Files::new();
@@ -69,6 +70,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     Ok(())
+}
+
+/// Removes the marks of the comment, and those of hidden lines.
+fn code_of_rustdoc(block: &str) -> String {
+    let lines = block.split_inclusive('\n');
+    let lines = lines.map(|it| it.trim_start_matches([' ', '/', '!']));
+    lines.map(|it| it.trim_start_matches("# ")).collect()
 }
 
 fn save(files: &Files<'_>, folder: &Path) -> Result<(), Box<dyn Error>> {

@@ -68,9 +68,9 @@ fn the_consumer_books_a_message_once() -> anyhow::Result<()> {
 #[test]
 fn the_programs_of_the_module_inbox_find_the_same_inbox() -> Result<(), Box<dyn std::error::Error>>
 {
-    let install = include!(concat!(env!("OUT_DIR"), "/install.rs"));
-    let take = include!(concat!(env!("OUT_DIR"), "/inbox.rs"));
-    let take_blocking = include!(concat!(env!("OUT_DIR"), "/call.rs"));
+    let install = include!(concat!(env!("OUT_DIR"), "/install-1.rs"));
+    let take = include!(concat!(env!("OUT_DIR"), "/inbox-1.rs"));
+    let take_blocking = include!(concat!(env!("OUT_DIR"), "/call-1.rs"));
     let (database, runtime) = (Database::as_in_the_readme(), Runtime::new()?);
     database.execute("CREATE TABLE account AS SELECT 100 AS balance");
 

@@ -23,6 +23,17 @@ async fn readme(orders: Consumer<sqlx::PgPool>) -> anyhow::Result<()> {
     Ok(())
 }
 
+#[expect(
+    dead_code,
+    reason = "the examples of the module `kafka` only have to compile"
+)]
+async fn rustdoc(orders: Consumer<sqlx::PgPool>) -> anyhow::Result<()> {
+    let run = include!(concat!(env!("OUT_DIR"), "/kafka-1.rs"));
+    let identify = include!(concat!(env!("OUT_DIR"), "/kafka-2.rs"));
+    identify();
+    Ok(run(orders).await?)
+}
+
 #[test]
 fn all_guides_have_the_migration_of_these_tests() {
     for language in ["rust", "python", "node"] {
