@@ -173,9 +173,20 @@ impl Browser {
             .to_owned()
     }
 
-    /// Waits until the page contains a text.
+    /// Waits until the page contains a text. If the test fails, its output shows what was there instead.
     pub fn wait_for(&self, text: &str) {
-        wait_for(text, || self.text().contains(text).then_some(()));
+        let mut shown = String::new();
+        wait_for(text, || {
+            let page = self.text();
+            if page.contains(text) {
+                return Some(());
+            }
+            if page != shown {
+                println!("waiting for {text:?} on {page:?}");
+                shown = page;
+            }
+            None
+        });
     }
 
     /// Waits for a link, a button or a checkbox with this text or label, and clicks on it. The page
