@@ -56,7 +56,9 @@ fn the_repair_takes_at_most_ten_clicks() {
     browser.wait_for("Retried 200 messages.");
     // Due messages that no worker fetches would get a card of their own after a minute.
     succeed(&database, "mail", 200);
-    let retry_the_rest = |click: &dyn Fn(&str)| {
+    // On a slow machine, one request may not get through all of them.
+    let dead = || database.value::<i64>("SELECT count(*) FROM inbox_dead_letters");
+    while dead() > 0 {
         let number = "SELECT to_char(count(*), 'FM9,999') FROM inbox_dead_letters";
         let number: String = database.value(number);
         click(&format!(
@@ -65,13 +67,8 @@ fn the_repair_takes_at_most_ten_clicks() {
         wait_for("the end of the retry", || {
             let text = browser.text();
             let is_old = text.contains(&format!("{number}\ndead letters"));
-            (text.contains("Retried ") && !is_old).then_some(text)
-        })
-    };
-    let mut answer = retry_the_rest(&click);
-    // How often the page asks for a repeat depends on the machine, so those clicks do not count.
-    while answer.contains("within the time limit. Repeat the action.") {
-        answer = retry_the_rest(&|name| browser.click(name));
+            (text.contains("Retried ") && !is_old).then_some(())
+        });
     }
     click("Skip 1 gap for good ledger");
     browser.wait_for("This skips position 2.");

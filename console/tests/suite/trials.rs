@@ -121,7 +121,7 @@ fn each_outcome_is_counted_and_an_error_is_only_text() {
           1 not run yet; 1 skipped. Expect some of the rest to fail again."
         ]
     );
-    // However slow this test is, the one that has not run is not due for long.
+    // One message of the trial has not run. In a slow test, it would get a card after a minute.
     database.execute(
         "UPDATE sequenced_message SET state_changed_at = now() + interval '1 day' WHERE state = 'READY'",
     );
