@@ -180,24 +180,30 @@ pub fn nothing_starts_after_an_error(example: Example, edition: Edition) {
 /// have finished as many, a loop of such calls would let the backlog grow for ever (G15).
 pub fn sixteen_tasks_do_not_outrun_the_workers(example: Example, edition: Edition) {
     const EARLY: usize = 64;
+    let early: Vec<_> = (0..)
+        .map(|it| step("position", &format!("early-{}", it % 16), 2 + it / 16))
+        .take(EARLY)
+        .collect();
+    let lines = ["a", "b", "c"].map(|it| line("position", it, EARLY));
     // The reader rightly ignores workers that a busy machine has stalled, so one good round decides.
     let has_yielded = (0..5).any(|_| {
         let run = &mut Run::with(edition.database(), example, (CONCURRENCY, "16"));
-        let lines = ["a", "b", "c"]
-            .map(|it| line("position", it, EARLY))
-            .concat();
-        // Otherwise the tasks would all log in and plan their statements at once, which stalls the workers.
-        let warm_up = (0..EARLY).map(|it| step("position", &format!("warm-up-{it}"), 2));
-        run.deliver_batch(&Vec::from_iter(warm_up));
-        for number in (0..).take(EARLY) {
-            let context = format!("early-{}", number % 16);
-            run.insist("queue", &step("position", &context, 2 + number / 16));
-        }
         run.slow_down_transactions(0.06);
-        store(run, &lines, 0);
-        run.insist("work", &lines[0]);
+        run.insist("work", &early[0]);
+
+        // Sixteen busy tasks would stall the workers too. So a rival keeps the call open until 15 contexts are stored,
+        // and the workers have just finished a message.
+        let mut rival = run.database.observer();
+        let take =
+            "BEGIN; SELECT inbox.inbox_take('position', 'early-0/1', 'early-0', '', 'step.1', 1)";
+        rival.batch_execute(take).unwrap();
+        begin_call(run, &early, &[]);
+        until(run, "SELECT count(*) = 15 * 4 FROM inbox.inbox_messages");
+        store(run, &lines.concat(), 0);
         until(run, "EXISTS (SELECT FROM effect)");
-        assert_eq!(run.deliver_queue(&lines[0]), ["not_taken"; EARLY]);
+        rival.batch_execute("ROLLBACK").unwrap();
+
+        expect_outcomes(run, &["not_taken"; EARLY]);
         run.holds(&format!("SELECT count(*) > {EARLY} * 1.5 FROM effect"))
     });
     assert!(has_yielded, "the tasks store faster than the workers drain");
