@@ -115,7 +115,7 @@ slow_inbox() {
     suite "slow Rust tests" cargo_test "${core_crates[@]}" --tests -- --include-ignored slow:: tools:: --skip needs_cpu::
 }
 
-services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" --; }
+services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" -- --skip needs_cpu::; }
 
 spring_node_and_checks() {
     suite "sdk/spring" scripts/sdk/spring.sh test
@@ -149,6 +149,7 @@ second_tier() {
     # These take about equally long. A group that ran on alone would leave the CPUs half idle.
     together slow_inbox services spring_node_and_checks python_and_conformance
     tests_that_need_cpu
+    suite "the console under load" cargo_test "${other_crates[@]}" --test console -- needs_cpu::
 }
 
 # Shortcuts

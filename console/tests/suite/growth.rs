@@ -2,7 +2,7 @@
 
 use inbox_test_support::{Database, wait_for};
 
-use crate::{Console, assert_says, cluster};
+use crate::{Console, cluster};
 
 const FINISHED: &str = include_str!("../../../tests/support/finished.sql");
 
@@ -38,7 +38,7 @@ const LOOKUPS: &str = "
         UNION ALL SELECT '/healthz')";
 
 /// Autovacuum would add to the counts.
-fn database() -> Database {
+pub fn database() -> Database {
     let database = Database::on(cluster());
     database.execute(
         "ALTER TABLE sequence_instance SET (autovacuum_enabled = off);
@@ -49,7 +49,7 @@ fn database() -> Database {
 }
 
 /// Returns how many blocks of the tables with a history, and of their indexes, each page reads.
-fn blocks(database: &Database, paths: &[String]) -> Vec<i64> {
+pub fn blocks(database: &Database, paths: &[String]) -> Vec<i64> {
     // A session reports what it has read when it ends.
     const TOTAL: &str = "
         SELECT CASE WHEN NOT EXISTS (
@@ -138,47 +138,4 @@ fn the_overview_checks_only_the_newest_rejected_messages_and_says_so() {
     assert_eq!(deliver_first_message("ASC"), (true, false));
     assert!(get("/messages?status=dead&name=order").contains("name=\"retry\""));
     assert_eq!(deliver_first_message("DESC"), (false, true));
-}
-
-#[test]
-fn a_search_for_a_text_is_bounded_and_says_so() {
-    let database = database();
-    let add = |first: i64, last: i64| {
-        database.execute(&format!(
-            "WITH added AS (
-                 INSERT INTO sequence_instance (name, context_id, retain_until)
-                 SELECT 'order', 'order-' || n || '-a', 'infinity' FROM generate_series({first}, {last}) AS n
-                 RETURNING id)
-             INSERT INTO sequenced_message (message_type, idempotence_id, sequence_instance_id, state)
-             SELECT 'order', 'event-' || id || '-a', CASE WHEN id % 10 = 1 THEN id END, 'FAILED' FROM added;
-             ANALYZE sequence_instance, sequenced_message"
-        ));
-    };
-    let get = |path: &str| Console::new(&database, &[]).get(path);
-    let mistyped = ["/contexts?search=odrer-1".to_owned()];
-    database.execute("SELECT inbox_declare_sequence('order', ordering => 'arrival')");
-    add(1, 50_000);
-    let (_, page) = get("/contexts?search=ORDER-1-A");
-    assert!(
-        page.contains("order-1-a") && !page.contains("Only the newest"),
-        "{page}"
-    );
-    let at_the_limit = blocks(&database, &mistyped)[0];
-
-    add(50_001, 75_000);
-    let answer = get("/contexts?search=ORDER-1-A");
-    assert!(
-        !answer.1.contains("order-1-a") && !answer.1.contains("is stuck"),
-        "{answer:?}"
-    );
-    for what in ["contexts", "stored messages"] {
-        assert_says(
-            answer.clone(),
-            &format!("Only the newest 50,000 {what} were searched"),
-        );
-    }
-    assert_says(get("/contexts?search=ORDER-25001-A"), "order-25001-a");
-    assert_eq!(get("/contexts?search=order-1-a").0, 303);
-    let beyond = blocks(&database, &mistyped)[0];
-    assert!(beyond < at_the_limit * 11 / 10, "{at_the_limit}, {beyond}");
 }

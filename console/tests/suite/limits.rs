@@ -4,7 +4,6 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     process::Command,
-    thread,
     time::Duration,
 };
 
@@ -19,28 +18,6 @@ fn a_large_form_is_refused() {
         let (status, page) = console.post("/contexts/1", &"a&".repeat(fields));
         assert_eq!(status, expected, "{page}");
     }
-}
-
-#[test]
-fn many_page_views_share_a_few_connections() {
-    let database = shop();
-    let console = Console::new(&database, &[]);
-    let sessions = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
-    let before: i64 = database.value(sessions);
-    // 50 at a time: on a busy machine, the last of 200 simultaneous views would time out waiting for a connection.
-    thread::scope(|scope| {
-        for _ in 0..50 {
-            scope.spawn(|| {
-                for _ in 0..4 {
-                    let (status, page) = console.get("/");
-                    assert_eq!(status, 200, "{page}");
-                }
-            });
-        }
-    });
-    // A server counts a session when its first transaction ends.
-    let opened = database.value::<i64>(sessions) - before;
-    assert!(opened < 20, "{opened} sessions");
 }
 
 #[test]
@@ -86,23 +63,6 @@ fn long_errors_are_shortened() {
     assert!(page.contains("href=\"../messages/2/error\""), "{page}");
     let (_, error) = console.get("/messages/2/error");
     assert!(error.len() == 800_003 && error.ends_with("end"));
-}
-
-#[test]
-fn too_many_failures_are_not_grouped_by_error() {
-    let database = Database::on(cluster());
-    database.execute(
-        "INSERT INTO sequenced_message (message_type, idempotence_id, state, attempts, last_error, payload)
-         SELECT 'mail', n, 'FAILED', 1, CASE n WHEN 0 THEN 'bounced' ELSE 'timeout' END, ''
-         FROM generate_series(0, 100000) AS n;
-         ANALYZE sequenced_message",
-    );
-    let console = Console::new(&database, &[]);
-    let (_, page) = console.get("/");
-    assert!(
-        page.contains("too many to group") && page.contains(">Retry 100,001<"),
-        "{page}"
-    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod causes;
 mod compatibility;
 mod growth;
 mod limits;
+mod needs_cpu;
 mod outage;
 mod pause;
 mod protocol;
@@ -24,7 +25,6 @@ use std::{
     process::{Child, Command},
     sync::OnceLock,
     thread,
-    time::Instant,
 };
 
 use inbox_test_support::{Database, inbox::Session, start_cluster_with, wait_for};
@@ -733,36 +733,4 @@ fn everybody_can_use_it() {
             inspect(&browser, &format!("{name}-{scheme}"));
         }
     }
-}
-
-/// Lists and numbers need all stored messages, but nothing else. Shows the times with `--nocapture`.
-#[test]
-fn no_page_reads_whole_tables() {
-    let database = Database::on(cluster());
-    database.execute(include_str!("large.sql"));
-    database.execute("SELECT pg_stat_reset()");
-    let console = Console::new(&database, &[]);
-    for path in [
-        "/",
-        "/contexts?search=order",
-        "/contexts?search=nothing",
-        "/contexts/77",
-        "/messages",
-        "/messages?status=dead",
-        "/messages?status=waiting&name=order&search=order-77",
-    ] {
-        let start = Instant::now();
-        assert_eq!(console.get(path).0, 200);
-        println!("{path}: {} ms", start.elapsed().as_millis());
-    }
-    // A session reports what it has read when it ends.
-    drop(console);
-    let sessions = "SELECT count(*) FROM pg_stat_activity
-        WHERE datname = current_database() AND pid <> pg_backend_pid()";
-    wait_for("the statistics", || {
-        (database.value::<i64>(sessions) == 0).then_some(())
-    });
-    let scans = "SELECT array_agg(relname::text) FROM pg_stat_user_tables
-        WHERE seq_scan > 0 AND pg_relation_size(relid) > 1000000 AND relname <> 'sequenced_message'";
-    assert_eq!(database.value::<Option<Vec<String>>>(scans), None);
 }

@@ -1,92 +1,11 @@
 //! An outage: the overview shows its causes, and an operator repairs them.
 
-use std::{cell::Cell, fs, process::Stdio};
+use std::{fs, process::Stdio};
 
 use inbox_test_support::{Database, wait_for};
 use serde_json::{Value, json};
 
-use crate::{
-    CRASH, Console, assert_cards, browser::Browser, cluster, inspect, named, shop, trials::succeed,
-    visible,
-};
-
-#[test]
-fn the_repair_takes_at_most_ten_clicks() {
-    let database = named("bank");
-    database.execute(&[CRASH, include_str!("outage.sql")].concat());
-    database.execute("SELECT inbox_housekeeping()");
-    let console = Console::new(&database, &[]);
-    let expected = [
-        "5,000 dead letters POST /charges/# failed with status code 503 payments · blocks 399 contexts with 1,197 waiting messages",
-        "200 dead letters no mailbox for # mail",
-        "1 gap account-7 is missing position 2 ledger · 4 waiting messages",
-        "1 dead letter This message has crashed a process payments · blocks 1 context with 2 waiting messages",
-    ];
-    assert_cards(&console, &expected);
-
-    let browser = Browser::new();
-    let clicks = Cell::new(0);
-    let click = |name: &str| {
-        clicks.set(clicks.get() + 1);
-        assert!(clicks.get() <= 10, "{name}");
-        browser.click(name);
-    };
-    browser.open(&console.url("/"));
-    click("Pause payments");
-    browser.wait_for("payments has been paused");
-    let poison: i64 =
-        database.value("SELECT id FROM inbox_messages WHERE idempotence_id = 'charge-0'");
-    for (scheme, width, height) in [("dark", 390, 1700), ("light", 1100, 910)] {
-        browser.prefer(scheme);
-        browser.resize(width, height);
-        for (name, path) in [
-            ("poison", &*format!("/messages/{poison}")),
-            ("outage-dead-letters", "/messages?status=dead"),
-            ("outage", "/"),
-        ] {
-            browser.open(&console.url(path));
-            inspect(&browser, &format!("{name}-{scheme}"));
-        }
-    }
-
-    click("Skip and delete 1 This message has crashed a process");
-    click("Skip and delete 1 message");
-    browser.wait_for("Skipped 1 message.");
-    click("Retry 200 no mailbox for #");
-    browser.wait_for("Retried 200 messages.");
-    // Due messages that no worker fetches would get a card of their own after a minute.
-    succeed(&database, "mail", 200);
-    // On a slow machine, one request may not get through all of them.
-    let dead = || database.value::<i64>("SELECT count(*) FROM inbox_dead_letters");
-    while dead() > 0 {
-        let number = "SELECT to_char(count(*), 'FM9,999') FROM inbox_dead_letters";
-        let number: String = database.value(number);
-        click(&format!(
-            "Retry {number} POST /charges/# failed with status code 503"
-        ));
-        wait_for("the end of the retry", || {
-            let text = browser.text();
-            let is_old = text.contains(&format!("{number}\ndead letters"));
-            (text.contains("Retried ") && !is_old).then_some(())
-        });
-    }
-    click("Skip 1 gap for good ledger");
-    browser.wait_for("This skips position 2.");
-    click("Skip 1 gap for good");
-    browser.wait_for("Skipped 1 gap.");
-    succeed(&database, "ledger", 4);
-    browser.open(&console.url("/"));
-    browser.wait_for("Nothing is stuck.");
-    let polled = || database.value::<i64>("SELECT count(*) FROM inbox_poll('payments', 5)");
-    assert_eq!(polled(), 0);
-    click("Resume payments");
-    browser.wait_for("Resumed payments.");
-    assert_eq!(polled(), 5);
-    println!("{} clicks", clicks.get());
-
-    let skipped = "SELECT array_agg(idempotence_id) FROM sequenced_message WHERE state = 'SKIPPED'";
-    assert_eq!(database.value::<Vec<String>>(skipped), ["charge-0"]);
-}
+use crate::{Console, browser::Browser, cluster, shop, visible};
 
 #[test]
 fn a_skipped_position_is_never_shown_as_processed() {
