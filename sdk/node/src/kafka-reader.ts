@@ -91,11 +91,14 @@ export class Reader {
     const { topics, fallbackMode } = this.#subscription;
     this.#partitionCount = await this.#countPartitions();
     if (this.#interruption.signal.aborted) return;
-    this.#kafka.topics.clear(); // the client joins only for a new topic, and a failed call leaves its topics behind
+    this.#kafka.topics.clear(); // the client joins only for a new topic
     // After an await, the stream could have failed without a listener, which would end the process.
     return new Promise((resolve, reject) => {
       this.#kafka.consume({ topics: [...topics], mode: "committed", fallbackMode }, (error, stream) =>
         stream ? resolve(this.#adopt(stream)) : reject(error));
+      // The client counts the users of each topic, and this one outlasts the stream. A rejoin between two streams would
+      // otherwise have no topics, and throw outside of any call if the next one opened before its answer.
+      this.#kafka.topics.trackAll(...topics);
     });
   }
 
@@ -107,7 +110,7 @@ export class Reader {
     });
   }
 
-  /** The client forgets the stream's topics when it has closed, which must not happen after the next one has opened. */
+  /** A stream gives up its topics when it has closed, which must not happen after the next one has opened. */
   async #closeStream(): Promise<void> {
     const stream = this.#stream;
     this.#stream = undefined;

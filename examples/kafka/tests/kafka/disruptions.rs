@@ -30,6 +30,30 @@ fn node() {
     follow(Language::Node);
 }
 
+/// The ACL ends its stream, and the death of the other member then makes it rejoin. Its Kafka client would do so
+/// without topics, and throw outside of any call if the next stream opened before the answer.
+#[test]
+fn node_keeps_its_subscription_between_two_streams() {
+    let _servers = share_servers();
+    let world = &mut World::start(&CLUSTER, Example::NODE, 2);
+    change_acls(world, "deny", &["TOPIC"]);
+    world.wait("a refusal", |it| {
+        it.instances[0].log().contains("authoriz").then_some(())
+    });
+    drop(world.instances.pop());
+    world.wait("the end of the rebalance", |it| {
+        let (state, members) = it.topic.group()?;
+        (members.len() < 2 && !state.contains("Rebalance")).then_some(())
+    });
+    assert!(world.topic.all_members_subscribe());
+
+    change_acls(world, "allow", &["TOPIC"]);
+    world.topic.wait_until_allowed();
+    world.send(60);
+    world.verify();
+    assert!(world.topic.all_members_subscribe());
+}
+
 fn follow(language: Language) {
     let _servers = share_servers();
     let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);

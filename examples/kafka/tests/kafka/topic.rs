@@ -249,4 +249,12 @@ impl Topic {
         let members = group.members().iter().map(|it| it.client_id().to_owned());
         Some((group.state().to_owned(), members.collect()))
     }
+
+    /// Returns whether the subscription of each member names this topic.
+    pub fn all_members_subscribe(&self) -> bool {
+        let list = self.observer.fetch_group_list(Some(&self.group), PATIENCE);
+        list.unwrap().groups()[0].members().iter().all(|it| {
+            String::from_utf8_lossy(it.metadata().unwrap_or_default()).contains(&self.name)
+        })
+    }
 }
