@@ -241,6 +241,16 @@ impl Example {
     }
 }
 
+/// Linux shares the CPUs equally among sessions, and each PostgreSQL backend has its own. In one session with all
+/// other programs of a test run, Spring would take minutes to start.
+fn in_own_session(command: &Command) -> Command {
+    let mut setsid = Command::new("setsid");
+    setsid.arg(command.get_program()).args(command.get_args());
+    let variables = command.get_envs();
+    setsid.envs(variables.map(|(name, value)| (name, value.unwrap())));
+    setsid
+}
+
 pub struct Instance {
     /// The application name of its database sessions, and the start of its Kafka client ids.
     pub name: String,
@@ -252,7 +262,7 @@ impl Instance {
     pub fn start(example: Example, name: String, settings: &Settings) -> Self {
         let log = NamedTempFile::new().unwrap();
         let output = || log.as_file().try_clone().unwrap();
-        let mut command = example.command(&name, settings);
+        let mut command = in_own_session(&example.command(&name, settings));
         let process = command.stdout(output()).stderr(output()).spawn().unwrap();
         Self { name, process, log }
     }
