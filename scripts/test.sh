@@ -117,18 +117,21 @@ slow_inbox() {
 
 services() { suite "examples, brokers, console and demo" cargo_test "${other_crates[@]}" -- --skip needs_cpu::; }
 
-spring_node_and_checks() {
+spring_and_node() {
     suite "sdk/spring" scripts/sdk/spring.sh test
     suite "sdk/node" scripts/sdk/node.sh test
-    checks_with_tools
-    plans_and_links
-    general_path
 }
 
-python_and_conformance() {
+python_and_checks() {
     suite "sdk/python" scripts/sdk/python.sh test
-    # Its leases last only seconds, so it comes last, when the brokers no longer need the CPUs.
-    suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::
+    checks_with_tools
+}
+
+other_conformance() { suite "conformance of the other drivers" conformance slow:: tools:: --skip needs_cpu::; }
+
+other_sql_tests() {
+    plans_and_links
+    general_path
 }
 
 # tests_that_need_cpu [OPTION…]: nothing else may run beside them.
@@ -147,7 +150,9 @@ second_tier() {
     together compile_release compile_all pgrx_tests install_tools
     release_extension
     # These take about equally long. A group that ran on alone would leave the CPUs half idle.
-    together slow_inbox services spring_node_and_checks python_and_conformance
+    together slow_inbox services spring_and_node python_and_checks
+    # The conformance suite runs dozens of processes. Beside it, a test with a timeout would starve.
+    together other_conformance other_sql_tests
     tests_that_need_cpu
     suite "the console under load" cargo_test "${other_crates[@]}" --test console -- needs_cpu::
 }
