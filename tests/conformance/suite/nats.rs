@@ -57,9 +57,14 @@ impl Nats {
         assert!(answer.contains("\"created\""), "{answer}");
     }
 
-    pub fn has_stream(&self, name: &str) -> bool {
-        self.request(&format!("$JS.API.STREAM.INFO.{name}"), b"", b"")
-            .contains("\"created\"")
+    /// Waits until a service has created its stream, and then its consumer. The stream alone is not enough:
+    /// nats-server 2.9.10 reports it a moment before it accepts messages, and drops those without an answer.
+    pub fn wait_for_consumer(&self, stream: &str, name: &str) {
+        let subject = format!("$JS.API.CONSUMER.INFO.{stream}.{name}");
+        wait_for("the consumer", || {
+            let answer = self.request(&subject, b"", b"");
+            answer.contains("\"created\"").then_some(())
+        });
     }
 
     pub fn publish(&self, subject: &str, message: &Message) {

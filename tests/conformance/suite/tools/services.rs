@@ -86,7 +86,7 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
         let (database, nats) = (edition.database(), Nats::start());
         let mut service =
             Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
-        wait_for("the stream", || nats.has_stream("events").then_some(()));
+        nats.wait_for_consumer("events", "billing");
         outage(&database, "inbox_poll", || ());
         outage(&database, "inbox_take", || {
             for step in [0, 1, 0, 2] {
@@ -114,7 +114,7 @@ fn the_jetstream_service_keeps_a_message_until_the_database_accepts_it() {
 fn the_jetstream_service_reads_awkward_inputs() {
     let (database, nats) = (EDITIONS[0].database(), Nats::start());
     let _service = Process::start(python(&database, "nats_consumer").env("NATS_URL", nats.url()));
-    wait_for("the stream", || nats.has_stream("events").then_some(()));
+    nats.wait_for_consumer("events", "billing");
     let inputs = awkward::inputs();
     for input in &inputs {
         let lines = fields(input, "Event-Id", "Event-Key").flat_map(|(name, value)| {
