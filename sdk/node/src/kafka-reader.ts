@@ -96,8 +96,8 @@ export class Reader {
     return new Promise((resolve, reject) => {
       this.#kafka.consume({ topics: [...topics], mode: "committed", fallbackMode }, (error, stream) =>
         stream ? resolve(this.#adopt(stream)) : reject(error));
-      // The client counts the users of each topic, and this one outlasts the stream. A rejoin between two streams would
-      // otherwise have no topics, and throw outside of any call if the next one opened before its answer.
+      // A second reference keeps the topics subscribed after the stream has closed. Without it, the client could rejoin
+      // with no topics, and would end the process if the next stream opened during that join.
       this.#kafka.topics.trackAll(...topics);
     });
   }

@@ -30,8 +30,8 @@ fn node() {
     follow(Language::Node);
 }
 
-/// The ACL ends its stream, and the death of the other member then makes it rejoin. Its Kafka client would do so
-/// without topics, and throw outside of any call if the next stream opened before the answer.
+/// The ACL ends the first member's stream, and the death of the second starts a rebalance. The first may drop out of
+/// the group until the ACL ends, but must not rejoin without its topic: that can crash its Kafka client.
 #[test]
 fn node_keeps_its_subscription_between_two_streams() {
     let _servers = share_servers();

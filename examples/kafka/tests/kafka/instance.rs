@@ -241,8 +241,8 @@ impl Example {
     }
 }
 
-/// Linux shares the CPUs equally among sessions, and each PostgreSQL backend has its own. In one session with all
-/// other programs of a test run, Spring would take minutes to start.
+/// With autogroups, Linux gives each process session an equal share of the CPUs, and each PostgreSQL backend has its
+/// own. If Spring shared one with all other programs of a test run, it could take minutes to start.
 fn in_own_session(command: &Command) -> Command {
     let mut setsid = Command::new("setsid");
     setsid.arg(command.get_program()).args(command.get_args());
