@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.13.0
-commit=1c76442c614a497d549fa0bc93dd66a106098a03
+version=0.14.0
+commit=80359f8615fdfc3b2d298b0de6183689389c33c6
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade

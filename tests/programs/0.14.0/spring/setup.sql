@@ -1,0 +1,1 @@
+CREATE TABLE archive (entry text);
