@@ -2,6 +2,7 @@
 
 mod batches;
 mod budgets;
+mod herd;
 mod history;
 mod install;
 mod limits;
