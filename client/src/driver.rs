@@ -43,6 +43,19 @@ pub enum Nesting {
     Savepoint,
 }
 
+/// Fails unless a test has begun a transaction. If we began one for it, nobody would end that, and the connection's
+/// next users would lose their writes too.
+#[cfg(any(feature = "sqlx", feature = "tokio-postgres"))]
+async fn require_test(connection: &mut impl Driver) -> Result<(), Error> {
+    let probe = "SAVEPOINT inbox_test; RELEASE inbox_test".to_owned();
+    match connection.probe(probe).await {
+        Err(error) if error.sqlstate() == Some("25P01") => {
+            Err(Error::database(crate::error::NoTest))
+        }
+        result => result.map(drop),
+    }
+}
+
 /// A parameter of a statement. The statement converts it if it needs another type.
 #[derive(Debug, Clone)]
 pub enum Value<'a> {

@@ -121,9 +121,9 @@ impl Error {
         matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<NoTurn>())
     }
 
-    /// Returns whether the pool has handed out a connection inside a transaction.
-    pub(crate) fn was_in_transaction(&self) -> bool {
-        matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<InTransaction>())
+    /// Returns whether the pool has handed out a connection inside a transaction, or a test's pool one outside.
+    pub(crate) fn has_wrong_nesting(&self) -> bool {
+        matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<InTransaction>() || source.is::<NoTest>())
     }
 
     pub(crate) fn is_disk_full(&self) -> bool {
@@ -139,7 +139,7 @@ impl Error {
     pub(crate) fn is_outage(&self) -> bool {
         self.needs_new_connection()
             || self.has_no_turn()
-            || self.was_in_transaction()
+            || self.has_wrong_nesting()
             || self.of_inbox().is_some_and(Self::lacks_resources)
     }
 
@@ -151,7 +151,7 @@ impl Error {
     /// Returns whether the inbox cannot be told anything on this connection.
     pub(crate) fn needs_new_connection(&self) -> bool {
         match self.of_inbox() {
-            _ if self.has_no_turn() || self.was_in_transaction() => false,
+            _ if self.has_no_turn() || self.has_wrong_nesting() => false,
             Some(Self::Database(source)) => !keeps_session(source) || self.needs_new_session(),
             Some(Self::CommitUnknown(_)) => true,
             _ => false,
@@ -205,6 +205,12 @@ pub(crate) struct NoTurn;
      consumer `test_pool(true)`"
 )]
 pub(crate) struct InTransaction(#[source] pub(crate) Option<HandlerError>);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "`test_pool` is set, but no test has begun a transaction on the pool's connection. Outside tests, remove that option"
+)]
+pub(crate) struct NoTest;
 
 /// The retries of a transaction after serialization failures and deadlocks: six within about a second.
 pub(crate) struct Conflicts(ExponentialBackoff);

@@ -134,9 +134,10 @@ mod for_sqlx {
             Connection::is_in_transaction(&**self)
         }
 
-        /// The pool's own ping has no limit either.
+        /// sqlx's users expect a dropped statement to keep its slot, so this outlasts a take's default wait for a lock.
+        /// Without a limit, a server that has vanished would keep the slot for good.
         fn release_unchecked(self: Box<Self>) {
-            release_after_probe(self, Duration::MAX);
+            release_after_probe(self, Duration::from_secs(60));
         }
     }
 }

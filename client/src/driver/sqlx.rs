@@ -7,7 +7,7 @@ use sqlx::{
     AssertSqlSafe, Connection, PgConnection, Postgres, Row as _, Transaction, postgres::PgRow,
 };
 
-use super::{Driver, Executor, Isolation, Nesting, Row, Value, echo};
+use super::{Driver, Executor, Isolation, Nesting, Row, Value, echo, require_test};
 use crate::{
     deadline::{DEADLINE, within},
     error::{Error, sqlstate_in},
@@ -59,9 +59,12 @@ impl Driver for PgConnection {
     ) -> BoxFuture<'_, Result<Transaction<'_, Postgres>, Error>> {
         Box::pin(within(DEADLINE, async move {
             skip_abandoned_answers(self).await;
-            if nesting == Nesting::Savepoint && !self.is_in_transaction() {
-                // sqlx does not know of a test's BEGIN that was sent as SQL. This one stands for it, and stays open.
-                mem::forget(Connection::begin(self).await.map_err(Error::database)?);
+            if nesting == Nesting::Savepoint {
+                require_test(self).await?;
+                if !self.is_in_transaction() {
+                    // sqlx does not know of a test's BEGIN that was sent as SQL. This one stands for it, and stays open.
+                    mem::forget(Connection::begin(self).await.map_err(Error::database)?);
+                }
             }
             // The old API accepts a connection in a transaction, and records failures in a savepoint, which has no level.
             let needs_level = isolation.is_some_and(|it| it != Isolation::ReadCommitted);

@@ -9,7 +9,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{Driver, Executor, Isolation, Nesting, Row, Value};
+use super::{Driver, Executor, Isolation, Nesting, Row, Value, require_test};
 use crate::{
     deadline::{DEADLINE, within},
     error::Error,
@@ -184,6 +184,7 @@ fn last_text(answer: Vec<SimpleQueryMessage>) -> Option<String> {
 /// tokio-postgres makes a savepoint only of a transaction that it has begun, and that the savepoint borrows. The server
 /// ignores this BEGIN inside the test's transaction. Leaking its few bytes keeps the driver from rolling that back.
 async fn savepoint(client: &mut Client) -> Result<Transaction<'_>, Error> {
+    require_test(client).await?;
     let outer = Box::leak(Box::new(
         client.transaction().await.map_err(Error::database)?,
     ));

@@ -178,7 +178,7 @@ pub(crate) fn may_be_invalid(error: &Error) -> bool {
 /// raising it makes that visible, as the broker's lag (W10). A test whose transaction is gone must not go on to commit.
 pub(crate) fn is_for_caller(error: &Error, delivery: &Delivery<'_, '_>) -> bool {
     let is_recorded = delivery.is_leased || is_transient(error) || may_be_invalid(error);
-    (!is_recorded || error.was_in_transaction()) && !matches!(error, Error::Handler { .. })
+    (!is_recorded || error.has_wrong_nesting()) && !matches!(error, Error::Handler { .. })
 }
 
 /// Returns the text of a handler's error.

@@ -8,6 +8,8 @@ use std::sync::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::turns::Progress;
+
 tokio::task_local! {
     /// The pools of which this task, or one that waits for it, holds a permit.
     static HELD: Vec<Arc<Permits>>;
@@ -21,11 +23,18 @@ pub(crate) struct Permits {
     of_workers: Limit,
     /// Whether a holder of these permits has ever asked for those of another pool.
     calls_other_pools: AtomicBool,
+    pub(super) progress: Progress,
 }
 
 /// The right to hold one of the pool's connections.
 #[derive(Default)]
 pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
+
+impl Permit {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
 
 impl Permits {
     /// Returns how many permits a pool of this size has.
@@ -40,11 +49,12 @@ impl Permits {
     }
 
     /// Never overtakes a caller of [`acquire`](Self::acquire).
-    pub(crate) fn try_acquire(&self) -> Option<Permit> {
+    pub(super) fn try_acquire(&self) -> Option<Permit> {
         self.all.try_add_to(Permit::default())
     }
 
-    pub(crate) async fn acquire(&self) -> Permit {
+    /// Has no limit, which [`Turns`](super::turns::Turns) adds.
+    pub(super) async fn acquire(&self) -> Permit {
         self.all.add_to(Permit::default()).await
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashSet,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
 use super::{
@@ -16,6 +16,7 @@ pub(crate) struct Shared {
     pub(crate) running: Running,
     /// The reasons for which lists have failed without a bad message.
     pub(crate) logged_reasons: Mutex<HashSet<String>>,
+    pub(crate) has_warned_of_test_pool: AtomicBool,
     /// The deadline of polls.
     pub(crate) polls: Patience,
     /// The deadline of the calls that can wait for a handler's locks, such as a take.

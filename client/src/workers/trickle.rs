@@ -3,6 +3,9 @@
 //!
 //! A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll
 //! at once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+//!
+//! The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls
+//! that found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
 
 use std::{collections::HashSet, mem, sync::Mutex, time::Duration};
 
@@ -50,8 +53,12 @@ struct State {
     suspect_at: Option<Instant>,
     /// Whether a `put` or a finished list is waiting for a poll. That goes before the pause.
     owes_poll: bool,
+    /// Until that follow-up has ended, the reader yields, and so keeps its locks off it.
+    follows_backlog: bool,
     /// Those of the lists that the next poll follows up.
     finished: Contexts,
+    /// Those of the last two polls that found any, the older first.
+    recent: [Contexts; 2],
 }
 
 impl Trickle {
@@ -84,17 +91,27 @@ impl Trickle {
     }
 
     pub(super) fn end_poll(&self, followed: &Contexts, jobs: &[Job<'_>]) -> Flow {
-        if jobs.is_empty() {
+        let mut state = lock(&self.state);
+        state.follows_backlog &= !state.finished.is_empty();
+        if jobs.is_empty() || self.enough == 0 {
             return Flow::Backlog;
         }
-        let suspect_at = lock(&self.state).suspect_at;
-        let has_suspects = suspect_at.is_some_and(|it| it.elapsed() < AFTER_SUSPECT);
-        if has_suspects || !self.is_short(jobs) || !followed.is_disjoint(&contexts(jobs)) {
-            lock(&self.state).paused_until = None;
+        let polled = contexts(jobs);
+        let is_busy = state
+            .recent
+            .iter()
+            .chain([followed])
+            .any(|it| !it.is_disjoint(&polled));
+        state.recent = [mem::take(&mut state.recent[1]), polled];
+        let has_suspects = state
+            .suspect_at
+            .is_some_and(|it| it.elapsed() < AFTER_SUSPECT);
+        if has_suspects || is_busy || !self.is_short(jobs) {
+            state.paused_until = None;
             self.interrupted.notify_one();
             return Flow::Backlog;
         }
-        lock(&self.state).paused_until = Some(Instant::now() + self.pause);
+        state.paused_until = Some(Instant::now() + self.pause);
         match followed.is_empty() {
             true => Flow::Trickle,
             false => Flow::LateTrickle,
@@ -110,10 +127,15 @@ impl Trickle {
     }
 
     /// The worker that calls this polls next, so no other is woken.
-    pub(super) fn follow_up(&self, contexts: Contexts) {
+    pub(super) fn follow_up(&self, flow: Flow, contexts: Contexts) {
         let mut state = lock(&self.state);
         state.owes_poll |= !contexts.is_empty();
+        state.follows_backlog |= flow == Flow::Backlog && !contexts.is_empty();
         state.finished.extend(contexts);
+    }
+
+    pub(super) fn follows_backlog(&self) -> bool {
+        lock(&self.state).follows_backlog
     }
 
     pub(super) fn interrupt(&self) {
@@ -162,7 +184,7 @@ mod tests {
         let message = |it: u32| Message::new("", "id", b"").context(it.to_string());
         let jobs = Vec::from_iter(contexts.into_iter().map(|it| Job::new(message(it), true)));
         let flow = trickle.end_poll(&trickle.begin_poll(), &jobs);
-        trickle.follow_up(trickle.to_follow(flow, &jobs));
+        trickle.follow_up(flow, trickle.to_follow(flow, &jobs));
         flow
     }
 
@@ -184,6 +206,17 @@ mod tests {
         run(&trickle, [0, 1]);
         for other in 2..11 {
             assert_eq!(run(&trickle, [0, other]), Flow::Backlog);
+        }
+    }
+
+    #[test]
+    fn a_busy_context_that_the_follow_up_has_missed_ends_the_pause() {
+        for follow_up in [1..1, 1..3] {
+            let trickle = trickle(true);
+            run(&trickle, [0]);
+            run(&trickle, follow_up);
+            trickle.interrupt();
+            assert_eq!(run(&trickle, [0]), Flow::Backlog);
         }
     }
 

@@ -34,5 +34,6 @@ mod slow {
     mod interruptions;
     #[allow(deprecated)]
     mod legacy;
+    mod log;
     mod outdated;
 }

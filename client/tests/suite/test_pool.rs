@@ -134,3 +134,36 @@ async fn nor_does_tokio_postgres() {
     )
     .await;
 }
+
+async fn expect_refusals<P: Pool>(consumer: Consumer<P>) {
+    let (consumer, messages) = (consumer.test_pool(true).batch_size(4), stream(4, 4));
+    for result in [
+        consumer.process(&messages[0]).await.map(drop),
+        consumer.process_batch(&messages).await.map(drop),
+        consumer.put(&messages[0]).await,
+        consumer.poll(1).await.map(drop),
+    ] {
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("no test has begun a transaction"), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ordinary_pool_is_refused_and_commits_its_next_write() {
+    async fn nothing(_: &mut Transaction<'_>, _: &[Message<'_>], (): ()) -> Result<()> {
+        Ok(())
+    }
+    let database = Inbox::with_stream();
+    let (sqlx_pool, deadpool) = (pool_of_one(&database), database.pool(1));
+    expect_refusals(inbox(sqlx_pool.clone()).consumer("stream", write, ())).await;
+    sqlx::raw_sql(FIXTURE).execute(&sqlx_pool).await.unwrap();
+    expect_refusals(inbox(deadpool.clone()).bulk_consumer("stream", nothing, ())).await;
+    deadpool
+        .get()
+        .await
+        .unwrap()
+        .batch_execute(FIXTURE)
+        .await
+        .unwrap();
+    assert_eq!(database.ledger(), ["fixture"; 2]);
+}

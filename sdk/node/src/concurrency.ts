@@ -8,6 +8,7 @@ import { Permits } from "./permits.js";
 import type { Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { isRefusedConnection } from "./transaction.js";
+import { Turns } from "./turns.js";
 
 /** A job, and its place in the call. */
 interface Entry {
@@ -18,7 +19,8 @@ interface Entry {
 /** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
-  const permits = Permits.ofCaller(pool);
+  const turns = new Turns(pool, settings, settings.concurrency > 1 ? settings.leaseMs : 0);
+  const { permits } = turns;
   // The savepoints of two tasks would alternate on a test's connection.
   const concurrency = permits === Permits.unlimited || settings.testPool ? 1 : settings.concurrency;
   // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
@@ -48,8 +50,10 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
       const next = await processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
       for (const outcome of next) outcomes[share.shift()!.index] = outcome;
       unfinished -= next.length;
+      turns.note(true);
       return true;
     } catch (error) {
+      turns.note(false);
       if (isOnlyTask || !isRefusedConnection(error)) errors.push(error);
       return false;
     } finally {
@@ -58,14 +62,21 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
     }
   }
 
-  async function runTask({ isOnlyTask }: { isOnlyTask: boolean }): Promise<void> {
-    while (begun.length + groups.length > 0 && errors.length === 0 && (await permits.take(finished.signal))) {
-      if (!(await permits.use(() => step(isOnlyTask)))) return;
+  const hasWork = (): boolean => begun.length + groups.length > 0 && errors.length === 0;
+
+  /** It ends at a stall of the pool, because another task may still be running. */
+  async function runTask(): Promise<void> {
+    while (hasWork() && (await turns.take(finished.signal))) {
+      if (!(await permits.use(() => step(false)))) return;
     }
   }
 
-  if (tasks > 1) await Promise.all(Array.from({ length: tasks }, () => runTask({ isOnlyTask: false })));
-  await runTask({ isOnlyTask: true }); // also for what refused tasks have left behind
+  if (tasks > 1) await Promise.all(Array.from({ length: tasks }, runTask));
+  // The only task also gets what the others have left behind, after a refusal or a stall.
+  while (hasWork()) {
+    await turns.takeOrGoWithout();
+    if (!(await permits.use(() => step(true)))) break;
+  }
   if (errors.length > 0) throw errors[0];
   return outcomes;
 }

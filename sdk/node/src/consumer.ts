@@ -6,7 +6,7 @@ import { processAll } from "./concurrency.js";
 import { mayBeInvalid, wrongType } from "./errors.js";
 import { checkHandler, Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
-import { logLostConnections } from "./log.js";
+import { logLostConnections, warnOfTestPool } from "./log.js";
 import { jobOf, type Delivery, type Job, type Message } from "./message.js";
 import { reserveName } from "./names.js";
 import { originalOf } from "./orms.js";
@@ -16,6 +16,7 @@ import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
 import { outsideOfTraces } from "./telemetry.js";
 import type { Database } from "./transaction.js";
+import { Turns } from "./turns.js";
 import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
@@ -59,6 +60,7 @@ export class Consumer {
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
     if (this.#settings.concurrency > 1) Permits.limit(pool);
     logLostConnections(pool, logger);
+    if (testPool) warnOfTestPool(this.#settings);
   }
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
@@ -66,7 +68,7 @@ export class Consumer {
     const job = this.#jobOf(delivery);
     const ofWorkers = this.#lent.get(job.message.messageId);
     if (ofWorkers) return ofWorkers.process(job);
-    const outcome = await Permits.ofCaller(this.#database.pool).run(() => this.#processor.process(job));
+    const outcome = await new Turns(this.#database.pool, this.#settings).run(() => this.#processor.process(job));
     await this.#considerWorkers([outcome]);
     return outcome;
   }

@@ -24,6 +24,14 @@ export function warnOnce(settings: Settings, text: string, detail = ""): void {
   warnings.set(settings, known.add(text));
 }
 
+const testedNames = new Set<string>();
+
+/** A test's transaction looks like one that a hook of the pool has begun in production. Tests often make many consumers. */
+export function warnOfTestPool(settings: Settings): void {
+  if (!testedNames.has(settings.name)) warn(settings, "testPool is set, so nothing is committed");
+  testedNames.add(settings.name);
+}
+
 /** Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it. */
 export function logFailure(settings: Settings, { id }: Message, error: unknown, result: string): void {
   warn(settings, `message ${JSON.stringify(id)} failed with ${kindOf(error)}: ${result}`);

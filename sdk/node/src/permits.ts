@@ -9,7 +9,6 @@ import { Semaphore } from "./semaphore.js";
 const callers = new AsyncLocalStorage<{ semaphore: Semaphore; isHeld: boolean }[]>();
 /** The semaphores whose holders have ever asked for a permit of another pool. */
 const callOtherPools = new WeakSet<Semaphore>();
-const NO_STOP = new AbortController().signal;
 
 /** The permits of one pool, as its tasks or its workers get them. */
 export class Permits {
@@ -53,10 +52,10 @@ export class Permits {
     return this.#shared.total;
   }
 
-  /** Waits for one permit. Returns false if `stop` is aborted during the wait. */
-  async take(stop: AbortSignal): Promise<boolean> {
+  /** Waits for one permit. Returns false if the wait ends without one: see Semaphore.take(). */
+  async take(stop: AbortSignal, msLeft?: () => number): Promise<boolean> {
     if (!(await this.#quota.take(stop))) return false;
-    if (!stop.aborted && (await this.#shared.take(stop))) return true;
+    if (!stop.aborted && (await this.#shared.take(stop, msLeft))) return true;
     this.#quota.release(1);
     return false;
   }
@@ -74,10 +73,9 @@ export class Permits {
     this.#quota.release(count);
   }
 
-  /** Waits for a permit, and runs the work within it. */
-  async run<T>(work: () => Promise<T>): Promise<T> {
-    await this.take(NO_STOP);
-    return this.use(work);
+  /** Takes one although none is free. */
+  overdraw(): void {
+    this.release(-1);
   }
 
   /** Runs the work within a permit that the caller has taken, and then releases that permit. */

@@ -37,6 +37,12 @@ const IN_TEST = {
   rollBack: "/* nested */ ROLLBACK TO inbox_test; RELEASE inbox_test",
 };
 
+/** The new error keeps the code of pg's. */
+function explainMissingTest(error: unknown): never {
+  const hint = "testPool is set, but no test has begun a transaction on the pool's connection. Outside tests, remove that option";
+  throw sqlstateOf(error) === "25P01" ? Object.assign(new Error(hint, { cause: error }), { code: "25P01" }) : error;
+}
+
 /** Whether the failure says nothing about the message, so that it uses no attempt. */
 export function isOutage(error: unknown): boolean {
   return sqlstateOf(error) === "53100" || chainOf(error).some((it) => it instanceof DeadlineError || outages.has(Object(it)));
@@ -162,7 +168,7 @@ export class Transaction {
   /** In a test, the modes cannot change, and local settings would outlast the savepoint. */
   async #begin({ isolation, isLocal, setUp }: Modes): Promise<QueryResultRow[]> {
     const { pool, testPool } = this.#database;
-    if (testPool) return this.query(IN_TEST.begin);
+    if (testPool) return this.query(IN_TEST.begin).catch(explainMissingTest);
     await explainingBegin(pool, this.query(isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`));
     const settings = [isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; ");
     return settings ? this.query(settings) : [];

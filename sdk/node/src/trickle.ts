@@ -3,6 +3,9 @@
 //
 // A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at
 // once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+//
+// The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls that
+// found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
 
 import { now } from "./time.js";
 
@@ -20,6 +23,8 @@ export type Flow = "backlog" | "trickle" | "late trickle";
 type Contexts = readonly (string | null)[];
 
 export class Trickle {
+  /** Until that follow-up has ended, the reader yields, and so keeps its locks off it. */
+  followsBacklog = false;
   readonly #enough: number;
   readonly #pauseMs: number;
   #pausedUntil = -Infinity;
@@ -29,6 +34,8 @@ export class Trickle {
   /** The contexts that the next poll follows up, and those that the running one does. */
   #finished = new Set<string | null>();
   #followed = new Set<string | null>();
+  /** Those of the last two polls that found any. */
+  #recent: Set<string | null>[] = [];
 
   /** A poll with fewer than `enough` messages is short. For a single-message handler, that is 0. */
   constructor(enough: number, pauseMs: number) {
@@ -55,9 +62,12 @@ export class Trickle {
   }
 
   endPoll(contexts: Contexts): Flow {
-    if (contexts.length === 0) return "backlog";
+    this.followsBacklog &&= this.#finished.size > 0;
+    if (contexts.length === 0 || this.#enough === 0) return "backlog";
+    const isBusy = [this.#followed, ...this.#recent].some((known) => contexts.some((it) => known.has(it)));
+    this.#recent = [...this.#recent.slice(-1), new Set(contexts)];
     const hasSuspects = now() < this.#suspectAt + AFTER_SUSPECT_MS;
-    if (hasSuspects || !this.isShort(contexts) || contexts.some((it) => this.#followed.has(it))) {
+    if (hasSuspects || isBusy || !this.isShort(contexts)) {
       this.#pausedUntil = -Infinity;
       return "backlog";
     }
@@ -68,6 +78,7 @@ export class Trickle {
   endList(flow: Flow, contexts: Contexts): void {
     if (this.#enough === 0 || flow === "late trickle") return;
     this.#owesPoll = true;
+    this.followsBacklog ||= flow === "backlog";
     for (const context of contexts) this.#finished.add(context);
   }
 

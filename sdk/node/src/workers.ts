@@ -74,7 +74,7 @@ export class Workers {
   }
 
   get isBusy(): boolean {
-    return this.#draining > 0 || this.#hadResult;
+    return this.#draining > 0 || this.#hadResult || this.#trickle.followsBacklog;
   }
 
   /** The other workers may be waiting for the connections that overdue handlers hold (W33). */

@@ -65,6 +65,16 @@ for (const [name, setUp] of Object.entries(setUps)) {
 test("outside a transaction, testPool commits nothing either", async (t) => {
   const own = new pg.Pool({ connectionString });
   t.after(() => own.end());
-  await assert.rejects(new Consumer(own, "billing", book, { testPool: true }).process({ id: "a" }), { code: "25P01" });
+  const message = /no test has begun a transaction/;
+  await assert.rejects(new Consumer(own, "billing", book, { testPool: true }).process({ id: "a" }), { code: "25P01", message });
   assert.deepEqual(await committed(), []);
+});
+
+test("if a hook of the pool begins transactions, testPool warns once", async (t) => {
+  const own = new pg.Pool({ connectionString }).on("connect", (client) => void client.query("BEGIN"));
+  t.after(() => own.end());
+  const warnings: string[] = [];
+  const options = { testPool: true, logger: { warn: (text: string) => void warnings.push(text) } };
+  for (const id of ["a", "b"]) assert.equal(await new Consumer(own, "hooked", book, options).process({ id }), "processed");
+  assert.deepEqual(warnings, ["hooked: testPool is set, so nothing is committed"]);
 });

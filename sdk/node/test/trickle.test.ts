@@ -38,6 +38,16 @@ test("a chain in a trickle needs no pause", () => {
   for (let other = 2; other <= 10; other++) assert.equal(run(trickle, [0, other]), "backlog");
 });
 
+test("a busy context that the follow-up has missed ends the pause", () => {
+  for (const followUp of [[], [1, 2]]) {
+    const trickle = new Trickle(100, HOUR_MS);
+    run(trickle, [0]);
+    run(trickle, followUp);
+    trickle.interrupt();
+    assert.equal(run(trickle, [0]), "backlog");
+  }
+});
+
 test("polls after a suspect never pause", () => {
   const trickle = new Trickle(100, HOUR_MS);
   for (const context of [0, 1, 2]) {

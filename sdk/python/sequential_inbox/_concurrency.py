@@ -2,18 +2,20 @@
 
 import math
 from collections import defaultdict, deque
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
-from ._batches import NextTurn
+from ._batches import Batches, NextTurn
 from ._bulk import lists_or_batches
 from ._errors import got_no_connection
 from ._message import Outcome
 from ._permits import Permit, Semaphore
 from ._processor import Job, Processor
 from ._styles import Event, Task, join
+from ._turns import Turns
 
 BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
@@ -31,19 +33,28 @@ class ConcurrentCall:
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
-        in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
         if not self.todo or not (semaphore := semaphore_for_caller(consumer)):
-            return await in_turn.run()
+            return await self.batches(range(len(self.jobs))).run()
+        turns = Turns(consumer, semaphore, consumer.lease.total_seconds() if consumer.concurrency > 1 else 0)
         if (tasks := self.count_tasks(semaphore)) > 1:
-            return await self.run_side_by_side(semaphore, tasks)
-        with Permit(semaphore) as permit:
-            await permit.wait(consumer._style, wake := consumer._style.event())
-            return await in_turn.run(partial(self.next_turn, permit, wake))
+            await self.run_side_by_side(turns, tasks)
+        if rest := [it for it in range(len(self.jobs)) if it not in self.outcomes]:
+            self.outcomes.update(zip(rest, await self.run_in_turn(turns, rest), strict=True))
+        return [self.outcomes[index] for index in range(len(self.jobs))]
 
-    async def next_turn(self, permit: Permit, wake: Event) -> bool:
+    def batches(self, indexes: Iterable[int]) -> Batches:
+        return lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in indexes), self.consumer._deliver)
+
+    async def run_in_turn(self, turns: Turns, indexes: list[int]) -> list[Outcome]:
         """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
-        permit.queue_again()
-        return await permit.wait(self.consumer._style, wake, lambda: not self.errors)
+
+        async def next_turn(permit: Permit) -> bool:
+            turns.note(True)
+            permit.queue_again()
+            await turns.take_or_go_without(permit)
+            return True
+
+        return await turns.run(lambda permit: self.batches(indexes).run(partial(next_turn, permit)))
 
     def count_tasks(self, semaphore: Semaphore) -> int:
         if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
@@ -51,26 +62,30 @@ class ConcurrentCall:
         useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
         return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
-    async def run_side_by_side(self, semaphore: Semaphore, tasks: int) -> list[Outcome]:
-        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
+    async def run_side_by_side(self, turns: Turns, tasks: int) -> None:
+        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them.
+
+        At a stall of the pool, a task ends too, because another may still be running. If all have, this leaves the rest.
+        """
         for it in self.jobs:
             it.has_other_tasks = True
         while self.todo:
-            finished = len(self.outcomes)
-            await self.run_tasks(semaphore, max(tasks - len(self.refusals), 1))
+            finished, refused = len(self.outcomes), len(self.refusals)
+            await self.run_tasks(turns, max(tasks - refused, 1))
             if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
                 raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
+            if len(self.refusals) == refused:
+                break
             if len(self.outcomes) == finished:
                 raise self.refusals[-1]
-        return [self.outcomes[index] for index in range(len(self.jobs))]
 
-    async def run_tasks(self, semaphore: Semaphore, count: int) -> None:
+    async def run_tasks(self, turns: Turns, count: int) -> None:
         style, even_share = self.consumer._style, math.ceil(len(self.jobs) / count)
         self.wakes = [style.event() for _ in range(count)]
         tasks: list[Task] = []
         try:
             for slot, wake in enumerate(self.wakes):
-                tasks.append(style.start_beside(self.run_task(semaphore, wake, even_share), slot))
+                tasks.append(style.start_beside(self.run_task(turns, wake, even_share), slot))
             await self.wait_for(tasks)
         except BaseException as error:  # such as Ctrl-C, or the cancellation of our own task
             self.errors.append(error)
@@ -92,34 +107,42 @@ class ConcurrentCall:
             if not it.is_set():
                 it.set()
 
-    async def run_task(self, semaphore: Semaphore, wake: Event, even_share: int) -> None:
+    async def run_task(self, turns: Turns, wake: Event, even_share: int) -> None:
         try:
-            has_connection = True
-            while has_connection and self.has_work():
-                with Permit(semaphore) as permit:
-                    if await permit.wait(self.consumer._style, wake, self.has_work):
+            goes_on = True
+            while goes_on and self.has_work():
+                with Permit(turns.semaphore) as permit:
+                    if goes_on := await turns.take(permit, wake, self.has_work):
                         share = self.take_share(min(self.size.messages(), even_share))
-                        has_connection = await self.run_share(share, partial(self.next_turn, permit, wake))
+                        goes_on = await self.run_share(share, turns, partial(self.next_turn, turns, permit, wake))
         except BaseException as error:  # the wait was cancelled
             self.errors.append(error)
         finally:
             self.wake_tasks()
             self.consumer._style.close_connections()
 
-    async def run_share(self, share: list[int], next_turn: NextTurn) -> bool:
-        """Returns false if it has got no connection, and has handed the rest of the share to the other tasks."""
-        batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
+    async def next_turn(self, turns: Turns, permit: Permit, wake: Event) -> bool:
+        turns.note(True)
+        permit.queue_again()
+        return await turns.take(permit, wake, lambda: not self.errors)
+
+    async def run_share(self, share: list[int], turns: Turns, next_turn: NextTurn) -> bool:
+        """Returns whether it has finished the share. Otherwise it hands the rest to the other tasks."""
+        batches = self.batches(share)
         try:
             await batches.run(next_turn)
+            if share and not batches.todo:
+                turns.note(True)
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
+            turns.note(False)
             if isinstance(error, Exception) and got_no_connection(error):
                 self.refusals.append(error)
-                self.todo.appendleft(share[len(batches.outcomes) :])
-                return False
-            self.errors.append(error)  # before the permit lets another task start
-        finally:
-            self.outcomes.update(zip(share, batches.outcomes, strict=False))
-        return True
+            else:
+                self.errors.append(error)  # before the permit lets another task start
+        self.outcomes.update(zip(share, batches.outcomes, strict=False))
+        if rest := share[len(batches.outcomes) :]:
+            self.todo.appendleft(rest)
+        return not rest
 
     def take_share(self, messages: int) -> list[int]:
         """Takes whole groups until it has that many messages, or one group if they are too few for a batch."""
@@ -133,9 +156,7 @@ class ConcurrentCall:
 async def deliver_in_turn(consumer: Processor[Any], job: Job) -> Outcome:
     if not (semaphore := semaphore_for_caller(consumer)):
         return await consumer._deliver(job)
-    with Permit(semaphore) as permit:
-        await permit.wait(consumer._style, consumer._style.event())
-        return await consumer._deliver(job)
+    return await Turns(consumer, semaphore).run(lambda _: consumer._deliver(job))
 
 
 def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:

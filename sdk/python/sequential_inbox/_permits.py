@@ -20,6 +20,7 @@ class Semaphore:
         self.queue: dict[Permit, None] = {}  # an ordered set
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
         self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
+        self.succeeded_at, self.is_failing, self.has_warned = -math.inf, False, False  # see _turns.py
 
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
@@ -56,14 +57,16 @@ class Permit:
     def is_granted(self) -> bool:
         return self in self.semaphore.granted()
 
-    async def wait(self, style: Style, wake: Event, is_needed: Callable[[], bool] = lambda: True) -> bool:
-        """Returns whether the permit is granted and still needed. Set `wake` when it is no longer needed."""
+    async def wait(
+        self, style: Style, wake: Event, is_needed: Callable[[], bool], seconds_left: Callable[[], float] = lambda: math.inf
+    ) -> bool:
+        """Returns whether the permit is granted in time, and still needed. Set `wake` when it is no longer needed."""
         self.wake = wake
-        while (is_wanted := is_needed()) and not self.is_granted():
-            await style.wait(wake, math.inf)
+        while (is_wanted := is_needed()) and not (is_granted := self.is_granted()) and (seconds := seconds_left()) > 0:
+            await style.wait(wake, seconds)
             wake.clear()
         self.wake = None
-        return is_wanted
+        return is_wanted and is_granted
 
     def queue_again(self) -> None:
         """Lets those that wait go first. Call wait() afterwards."""

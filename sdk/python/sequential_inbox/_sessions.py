@@ -1,6 +1,7 @@
 """The transaction for SQLAlchemy. It works with the synchronous objects, which are also behind those for asyncio."""
 
 import inspect
+import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
@@ -34,6 +35,12 @@ PRIVATE_MEMBERS = {
     "pool.base:_ConnectionRecord": ["finalize_callback"],
     "dialects.postgresql.asyncpg:AsyncAdapt_asyncpg_connection": ["_start_transaction", "_transaction"],
 }
+NO_TEST = (
+    "test_pool is set, but no test has begun a transaction: this one has ended when the pool got its connection back. "
+    "Outside tests, remove that option"
+)
+
+log = logging.getLogger("sequential_inbox")
 
 
 @cache
@@ -271,8 +278,10 @@ class Savepoint(SqlalchemyTransaction):
     """Takes the place of the transaction within that of a test. Its Connection is a stand_in()."""
 
     is_outermost = False
+    outlives_checkin: bool | None = None  # whether the test's transaction does; None if the test keeps the connection
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
+        self.pooled._connection_record.finalize_callback.append(self.on_checkin)
         await self.run(partial(self.send, "SAVEPOINT sequential_inbox"))
         self.has_begun = True
 
@@ -283,6 +292,22 @@ class Savepoint(SqlalchemyTransaction):
         if self.has_begun and not self.has_ended and self.pooled.is_valid:
             await self.run(partial(self.send, "ROLLBACK TO sequential_inbox"))
             await self.run(self.send_commit)
+
+    def on_checkin(self, _: object) -> None:
+        """Runs after the pool's reset, and before another thread can get the connection."""
+        self.outlives_checkin = self.driver.in_transaction()
+
+    def check_after_release(self) -> None:
+        """Until now, a transaction that a hook of the engine has begun has looked like a test's."""
+        if self.outlives_checkin is False:
+            raise RuntimeError(NO_TEST)
+        if self.outlives_checkin:  # an engine without a reset can be a test's or not
+            warn_of_test_pool(self.deadline.consumer)
+
+
+@cache
+def warn_of_test_pool(consumer: str) -> None:
+    log.warning("%s: test_pool is set, so nothing is committed", consumer)
 
 
 def stand_in(connection: Connection) -> Connection:

@@ -60,6 +60,9 @@ class Transaction(ABC):
             raise ConnectionError(NOT_COMMITTED)
         self.has_ended = True
 
+    def check_after_release(self) -> None:
+        """Raises if the pool has undone the commit when it got the connection back."""
+
     @abstractmethod
     async def abort(self) -> None:
         """Cancels the running statement and closes the connection, even while the handler is using it."""
@@ -144,6 +147,7 @@ class Transactions(Policy[Handler], ABC):
             raise failure
         if transaction.is_outermost and not transaction.has_ended:
             raise ConnectionError(NOT_COMMITTED)
+        transaction.check_after_release()
         if commits:
             commits.misses = 0
 

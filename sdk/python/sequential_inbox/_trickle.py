@@ -3,11 +3,15 @@
 A list has a fixed cost, so polling without a pause would spend the server's time on lists of one or two messages. A short
 poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at once. If that
 returns a context of the list again, the context has a backlog, and the pause ends.
+
+The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls that
+found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
 """
 
 import math
 import threading
 import time
+from collections import deque
 from collections.abc import Sequence
 from enum import Enum, auto
 
@@ -34,8 +38,10 @@ class Trickle:
         self.lock = threading.Lock()
         self.paused_until = self.suspect_at = -math.inf
         self.owes_poll = False  # a put or a finished list is waiting for one, which goes before the pause
+        self.follows_backlog = False  # until that follow-up has ended, the reader yields, and so keeps its locks off it
         self.finished: set[str | None] = set()  # the contexts that the next poll follows up
         self.followed: set[str | None] = set()  # those that the running poll does
+        self.recent: deque[set[str | None]] = deque(maxlen=2)  # those of the last polls that found any
 
     def is_short(self, contexts: Contexts) -> bool:
         return len(contexts) < self.enough
@@ -48,10 +54,14 @@ class Trickle:
         self.suspect_at = time.monotonic()
 
     def end_poll(self, contexts: Contexts) -> Flow:
-        if not contexts:
+        with self.lock:
+            self.follows_backlog &= bool(self.finished)
+        if not contexts or not self.enough:
             return Flow.BACKLOG
+        is_busy = any(not it.isdisjoint(contexts) for it in (self.followed, *self.recent))
+        self.recent.append(set(contexts))
         has_suspects = time.monotonic() < self.suspect_at + AFTER_SUSPECT_SECONDS
-        if has_suspects or not self.is_short(contexts) or not self.followed.isdisjoint(contexts):
+        if has_suspects or is_busy or not self.is_short(contexts):
             self.paused_until = -math.inf
             return Flow.BACKLOG
         self.paused_until = time.monotonic() + self.pause
@@ -61,6 +71,7 @@ class Trickle:
         if self.enough and flow is not Flow.LATE_TRICKLE:
             with self.lock:
                 self.owes_poll = True
+                self.follows_backlog |= flow is Flow.BACKLOG
                 self.finished.update(contexts)
 
     def interrupt(self) -> None:

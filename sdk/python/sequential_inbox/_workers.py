@@ -70,7 +70,7 @@ class Workers:
         return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
-        return bool(self.draining) or self.had_result
+        return bool(self.draining) or self.trickle.follows_backlog or self.had_result
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()

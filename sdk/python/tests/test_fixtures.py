@@ -6,9 +6,9 @@ from typing import Any
 from unittest.mock import patch
 
 from django.db import connection, transaction
-from pytest import mark, raises
+from pytest import LogCaptureFixture, mark, raises
 from sequential_inbox import Message
-from sqlalchemy import StaticPool, create_engine, text
+from sqlalchemy import StaticPool, create_engine, event, text
 
 from stacks import NAMES, SQLALCHEMY, Stack, settled, started
 from support import ledger, messages, stored
@@ -127,3 +127,29 @@ def test_the_option_loses_nothing_on_an_ordinary_pool(name: str) -> None:
     with started(name) as stack:
         assert stack.run(stack.consumer("plain", stack.book, test_pool=True).process(Message("m"))) == "processed"
     assert ledger() == ["m"]
+
+
+@mark.parametrize("hook", ["checkout", "engine_connect"])
+@mark.parametrize("name", SQLALCHEMY)
+def test_the_option_raises_if_only_a_hook_has_begun_the_transaction(name: str, hook: str) -> None:
+    def set_tenant(db: Any, *_: object) -> None:
+        sql = "SELECT set_config('app.tenant', 'a', true)"
+        db.cursor().execute(sql) if hook == "checkout" else db.exec_driver_sql(sql)
+
+    with started(name) as stack:
+        event.listen(getattr(stack.source, "sync_engine", stack.source), hook, set_tenant)
+        consumer = stack.consumer("plain", stack.book, test_pool=True, batch_size=4)
+        for call, argument in ("process", Message("m")), ("put", Message("m")), ("process_batch", messages()):
+            with raises(RuntimeError, match="no test has begun a transaction"):
+                stack.run(getattr(consumer, call)(argument))
+    assert (ledger(), stored()) == ([], [])
+
+
+def test_the_option_warns_once_if_the_pool_does_not_end_a_hooks_transaction(caplog: LogCaptureFixture) -> None:
+    with started("psycopg2") as stack:
+        stack.source = engine = create_engine("postgresql+psycopg2://", pool_reset_on_return=None)
+        event.listen(engine, "checkout", lambda db, *_: db.cursor().execute("SELECT 1"))
+        consumer = stack.consumer("unreset", stack.book, test_pool=True)
+        assert [consumer.process(Message(it)) for it in "ab"] == ["processed"] * 2
+        engine.dispose()
+    assert caplog.messages == ["unreset: test_pool is set, so nothing is committed"]

@@ -35,6 +35,15 @@ def test_a_chain_in_a_trickle_needs_no_pause() -> None:
     assert {run(trickle, [0, other]) for other in range(2, 11)} == {Flow.BACKLOG}
 
 
+@mark.parametrize("follow_up", [[], [1, 2]])
+def test_a_busy_context_that_the_follow_up_has_missed_ends_the_pause(follow_up: list[int]) -> None:
+    trickle = Trickle(100, HOUR)
+    run(trickle, [0])
+    run(trickle, follow_up)
+    trickle.interrupt()
+    assert run(trickle, [0]) is Flow.BACKLOG
+
+
 def test_polls_after_a_suspect_never_pause() -> None:
     trickle = Trickle(100, HOUR)
     for context in range(3):

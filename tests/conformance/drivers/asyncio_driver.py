@@ -8,13 +8,14 @@ import psycopg
 from psycopg_pool import AsyncConnectionPool
 from sequential_inbox import AsyncConsumer
 
-from python_driver import AsyncDriver
+from python_driver import POOL_TIMEOUT, AsyncDriver
 
 
 class AsyncioDriver(AsyncDriver):
     @cached_property
     def pool(self) -> AsyncConnectionPool:
-        return AsyncConnectionPool(min_size=2, max_size=10, open=True)  # at its first use, because it needs the event loop
+        """Is made at its first use, because it needs the event loop."""
+        return AsyncConnectionPool(min_size=2, max_size=10, timeout=POOL_TIMEOUT, open=True)
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> AsyncConsumer:
         return AsyncConsumer(self.pool, name, handle, **options)

@@ -10,7 +10,7 @@ from django.conf import settings
 from django.db import connection, connections, transaction
 from sequential_inbox.django import Consumer
 
-from python_driver import COUNTS, BlockingDriver
+from python_driver import COUNTS, POOL_TIMEOUT, BlockingDriver
 
 
 class DjangoDriver(BlockingDriver):
@@ -26,6 +26,10 @@ class DjangoDriver(BlockingDriver):
             cursor.execute(sql, values)
             return cursor.description and cursor.fetchone()[0]
 
+    async def call(self, method: Callable[..., Any], argument: object) -> None:
+        await super().call(method, argument)
+        connections.close_all()  # as at the end of a request
+
     async def borrow(self) -> None:
         with closing(connections.create_connection("default")) as db:
             await self.query(db, "SELECT 1", {})
@@ -35,7 +39,7 @@ class DjangoDriver(BlockingDriver):
 
 
 # Django has no pool by default, but the manual recommends one with `concurrency`.
-options = {"pool": {"min_size": 2, "max_size": 10}} if COUNTS.get("concurrency", 1) > 1 else {}
+options = {"pool": {"min_size": 2, "max_size": 10, "timeout": POOL_TIMEOUT}} if COUNTS.get("concurrency", 1) > 1 else {}
 database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "OPTIONS": options}
 settings.configure(DATABASES={"default": database})
 django.setup()

@@ -6,9 +6,9 @@ import { bulk, Consumer, install, Permanent, Postpone, type Message, type Policy
 
 const HOUR_MS = 3_600_000;
 
-const pool = new pg.Pool({ connectionTimeoutMillis: 30_000 });
 const schema = process.env.INBOX_SCHEMA;
 const setting = (name: string, unit: number): number | undefined => (process.env[name] ? Number(process.env[name]) * unit : undefined);
+const pool = new pg.Pool({ connectionTimeoutMillis: setting("INBOX_POOL_TIMEOUT", 1000) ?? 30_000 });
 const options = {
   schema,
   leaseMs: setting("INBOX_LEASE", 1000),
@@ -126,6 +126,7 @@ function replaceConsumer(name: string, policy: Partial<Policy> = {}): Consumer {
 const consumer = (name: string): Consumer => consumers.get(name) ?? replaceConsumer(name);
 const asText = (m: Message): Message => ({ ...m, payload: undefined, payloadText: String(m.payload) });
 const withSurrogates = (text?: string | null): string | null => text?.replaceAll("?", "\ud800") ?? null;
+const logEnd = (call: Promise<unknown>): void => void call.then(() => "returned", () => "failed").then((it) => console.warn(`a call has ${it}`));
 
 /** Each resolves to the outcome, if it has one. */
 const commands: Record<string, (name: string, m: Message) => Promise<string | void>> = {
@@ -138,6 +139,8 @@ const commands: Record<string, (name: string, m: Message) => Promise<string | vo
   queue: async (_, m) => void queue.push(m),
   queue_text: async (_, m) => void queue.push(asText(m)),
   deliver_batch: async (name) => (await consumer(name).processBatch(queue.splice(0))).join(" "),
+  call: async (name, m) => logEnd(consumer(name).process(m)),
+  call_batch: async (name) => logEnd(consumer(name).processBatch(queue.splice(0))),
   put: (name, m) => consumer(name).put(m),
   async drain(name) {
     for (let due; (due = await consumer(name).poll(10)).length > 0; ) {

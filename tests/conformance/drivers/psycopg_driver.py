@@ -7,14 +7,15 @@ import psycopg
 from psycopg_pool import ConnectionPool
 from sequential_inbox import Consumer
 
-from python_driver import BlockingDriver
+from python_driver import POOL_TIMEOUT, BlockingDriver
 
 
 class PsycopgDriver(BlockingDriver):
     def __init__(self, **options: Any) -> None:
         super().__init__()
         # Without prepared statements, so that every PgBouncer works.
-        self.pool = ConnectionPool(min_size=2, max_size=10, kwargs={"prepare_threshold": None, **options}, open=True)
+        options = {"prepare_threshold": None, **options}
+        self.pool = ConnectionPool(min_size=2, max_size=10, timeout=POOL_TIMEOUT, kwargs=options, open=True)
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.pool, name, handle, **options)

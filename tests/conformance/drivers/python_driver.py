@@ -39,6 +39,7 @@ DELAYS: dict[str, Any] = {
 SCHEMA = os.environ["INBOX_SCHEMA"]
 COUNTS = {name: int(count) for name in ("batch_size", "concurrency") if (count := os.environ.get(f"INBOX_{name.upper()}"))}
 IS_BULK = os.environ.get("INBOX_BULK") == "1"
+POOL_TIMEOUT = int(os.environ.get("INBOX_POOL_TIMEOUT", "30"))
 OPTIONS = {"schema": SCHEMA, "isolation": os.environ.get("INBOX_ISOLATION"), **COUNTS} | {
     name: timedelta(seconds=float(seconds))
     for name in ("lease", "timeout", "shutdown_timeout", "poll_interval")
@@ -150,6 +151,11 @@ class Driver(ABC):
             case "deliver_batch":
                 batch, self.queue = self.queue, []
                 return " ".join(await settled(self.consumer(name).process_batch(batch)))
+            case "call":
+                self.start(self.call(self.consumer(name).process, it))
+            case "call_batch":
+                batch, self.queue = self.queue, []
+                self.start(self.call(self.consumer(name).process_batch, batch))
             case "alive":
                 return json.dumps(self.consumer(name).is_alive())
             case "deliver_surrogate":
@@ -185,6 +191,13 @@ class Driver(ABC):
             case _:
                 raise LookupError(command.name)
         return None
+
+    async def call(self, method: Callable[..., Any], argument: object) -> None:
+        try:
+            await settled(method(argument))
+            log.info("a call has returned")
+        except Exception:
+            log.info("a call has failed")
 
     async def effect(self, db: Any, name: str, it: Message) -> Any:
         fault = await self.query(db, EFFECT, {

@@ -9,7 +9,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from python_driver import BlockingDriver, Driver, settled
+from python_driver import POOL_TIMEOUT, BlockingDriver, Driver, settled
 
 
 def swallow_an_error(session: Session) -> None:
@@ -36,9 +36,9 @@ class SessionDriver(Driver):
 class SqlalchemySyncDriver(SessionDriver, BlockingDriver):
     def __init__(self) -> None:
         super().__init__()
-        url = "postgresql+psycopg://?connect_timeout=30"
+        url = f"postgresql+psycopg://?connect_timeout={POOL_TIMEOUT}"
         # Without the client_encoding, SQLAlchemy cannot connect to a database in SQL_ASCII.
-        self.engine = create_engine(url, pool_size=10, max_overflow=0, client_encoding="utf8")
+        self.engine = create_engine(url, pool_size=10, max_overflow=0, pool_timeout=POOL_TIMEOUT, client_encoding="utf8")
 
     def new_consumer(self, name: str, handle: Callable[..., Any], **options: Any) -> Consumer:
         return Consumer(self.engine, name, handle, **options)

@@ -306,3 +306,31 @@ pub fn workers_collect_a_trickle(example: Example, edition: Edition) {
     assert!(lists as u128 <= most, "expected at most {most}");
     run.expect_effects(&[late, early].concat());
 }
+
+/// A message fails once. Its successor comes too late for the follow-up of its retry, as if that poll had met the reader's
+/// lock, and has a slow list. Returns how many of the reader's next calls only store their messages.
+fn calls_until_caught_up(run: &mut Run, context: &str) -> usize {
+    let messages = line(CONSUMER, context, 1002);
+    run.plan(&messages[0], "raise", 1);
+    run.expect_outcome("deliver", &messages[0], "retry");
+    work::expect(run, &messages[..1]);
+    run.plan(&messages[1], "slow_at_commit", 1);
+    run.put(&messages[1]);
+    until(run, "SELECT last_value = 1 FROM calls");
+
+    let is_stored = |poll: &&[Message]| run.deliver_batch(poll) != [PROCESSED; 10];
+    let stored = messages[2..].chunks(10).take_while(is_stored).count();
+    work::expect(run, &messages[1..messages.len().min(12 + 10 * stored)]);
+    stored
+}
+
+/// The reader must yield to that list. It does so only within a second of the retry, so a stall may spoil a round.
+pub fn a_busy_context_catches_up(example: Example, edition: Edition) {
+    let variables = [BULK, (CONCURRENCY, "4"), ("INBOX_POLL_INTERVAL", "0.1")];
+    let run = &mut Run::with_all(edition.database(), example, &variables);
+    work::start(run, "work");
+    let calls = Vec::from_iter((0..3).map(|it| calls_until_caught_up(run, &format!("busy-{it}"))));
+    println!("calls that have stored their messages, in each round: {calls:?}");
+    let prompt = calls.iter().filter(|&&it| it <= 2).count();
+    assert!(prompt >= 2, "the reader has outrun the workers: {calls:?}");
+}

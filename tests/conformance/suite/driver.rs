@@ -50,6 +50,7 @@ pub enum Trait {
     AdaptiveBatches,
     LongDelays,
     Concurrency,
+    ManyCallers,
     Bulk,
 }
 
@@ -71,6 +72,7 @@ impl Trait {
             "batches" => Self::Batches,
             "long_delays" => Self::LongDelays,
             "concurrency" => Self::Concurrency,
+            "many_callers" => Self::ManyCallers,
             "bulk" => Self::Bulk,
             _ => panic!("there is no trait {name}"),
         }
@@ -106,7 +108,7 @@ pub fn python(database: &Database, module: &str) -> Command {
 impl Example {
     pub fn has(self, wanted: Trait) -> bool {
         const PACKAGE: &str = "stack_traces silent_rollback surrogates long_delays batches";
-        const PYTHON: &str = "dynamic_types signals fork concurrency bulk";
+        const PYTHON: &str = "dynamic_types signals fork concurrency many_callers bulk";
         const RUST: &str = "raw_connection cancellation long_delays batches";
         let yours = env::var("TRAITS").unwrap_or_default();
         let lists: &[&str] = match self {
@@ -121,7 +123,7 @@ impl Example {
             Self::SqlalchemySync => &[PACKAGE, PYTHON, "escaping_connection commit_callbacks"],
             Self::Typescript => &[
                 PACKAGE,
-                "dynamic_types signals escaping_connection cancellation concurrency bulk",
+                "dynamic_types signals escaping_connection cancellation concurrency many_callers bulk",
             ],
             Self::Spring => &[
                 PACKAGE,
@@ -129,7 +131,7 @@ impl Example {
             ],
             Self::RustOrYours if your_driver().is_some() => &[&yours],
             Self::RustOrYours => &[RUST, "one_connection"],
-            Self::RustSqlx | Self::RustTokioPostgres => &[RUST, "concurrency bulk"],
+            Self::RustSqlx | Self::RustTokioPostgres => &[RUST, "concurrency many_callers bulk"],
             Self::Nats | Self::Webhook => &["silent_rollback"],
             Self::Sql => &["one_connection"],
             Self::Java => &["surrogates"],

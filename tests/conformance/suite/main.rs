@@ -12,6 +12,7 @@ mod catching_up;
 mod complete;
 mod concurrency;
 mod contention;
+mod crowds;
 mod driver;
 mod handlers;
 mod leases;

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const SIXTEEN: (&str, &str) = (CONCURRENCY, "16");
-const PERMITS: usize = 9;
+pub const PERMITS: usize = 9;
 const PROCESSED: &str = "processed";
 
 /// The advisory lock for which the fault `lock_a` waits.

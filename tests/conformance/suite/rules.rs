@@ -12,7 +12,7 @@ use inbox_test_support::Database;
 use crate::{
     batch_comparison,
     batches::{self, BATCHES},
-    bulk, cases, catching_up, complete, concurrency,
+    bulk, cases, catching_up, complete, concurrency, crowds,
     driver::{Example, Trait, Trait::*},
     handlers, leases, lifecycle,
     message::CONSUMERS,
@@ -191,12 +191,14 @@ const CASES: &[Case] = cases! {
     42: Own(pools::a_small_pool_is_only_slower) if Concurrency;
     42: Own(pools::a_full_server_is_only_slower) if Concurrency;
     42: Own(pools::serializable_runs_in_turn) if Concurrency;
+    42: Own(crowds::the_wait_for_a_permit_ends_at_a_stall) if Concurrency && ManyCallers;
     42: Quick(concurrency::sixteen_tasks_do_not_outrun_the_workers) if Concurrency;
     43: Own(bulk::a_failed_list_is_split_in_order) if Bulk;
     43: Own(bulk::the_neighbours_of_a_hung_message_run) if Bulk;
     43: Own(bulk::lists_run_at_once_and_survive_a_deadlock) if Bulk && Concurrency;
     43: Own(bulk::lists_leave_what_single_messages_leave) if Bulk;
     44: Own(bulk::workers_collect_a_trickle) if Bulk;
+    44: Quick(bulk::a_busy_context_catches_up) if Bulk;
 };
 
 /// How many cases with their own processes run at once, in all tests together. They mostly wait.

@@ -37,6 +37,10 @@ static SCHEMA: LazyLock<String> = LazyLock::new(|| env::var("INBOX_SCHEMA").unwr
 trait Client {
     async fn process(&self, message: &Message<'_>) -> Result<String>;
     async fn process_batch(&self, messages: &[Message<'_>]) -> Result<Vec<String>>;
+    /// Calls `process_batch` in a task of its own, or else `process` with the only message.
+    fn call(&self, _: Vec<Message<'static>>, _is_batch: bool) -> Result<()> {
+        Err("the old API has no pool for many callers".into())
+    }
     async fn put(&self, message: &Message<'_>) -> Result<()>;
     async fn drain(&self) -> Result<()>;
     fn work(&self, stop: CancellationToken);
@@ -158,6 +162,8 @@ impl<C: Client> Driver<'_, C> {
                 let outcomes = consumer.process_batch(&mem::take(&mut self.queue)).await?;
                 return Ok([vec!["ok".to_owned()], outcomes].concat().join(" "));
             }
+            "call" => consumer.call(vec![message], false)?,
+            "call_batch" => consumer.call(mem::take(&mut self.queue), true)?,
             "alive" => return Ok(format!("ok {}", consumer.is_alive())),
             "put" => consumer.put(&message).await?,
             "drain" => consumer.drain().await?,
@@ -227,14 +233,19 @@ fn main() -> Result<()> {
         .dbname(env::var("PGDATABASE")?);
     let runtime = Runtime::new()?;
     let _context = runtime.enter();
+    let timeout = env::var("INBOX_POOL_TIMEOUT").map_or(Ok(30), |it| it.parse())?;
+    let timeout = Duration::from_secs(timeout);
     let deadpool = Pool::builder(Manager::new(config.clone(), NoTls))
         .max_size(10)
-        .create_timeout(Some(Duration::from_secs(30)))
+        .create_timeout(Some(timeout))
+        .wait_timeout(env::var_os("INBOX_POOL_TIMEOUT").map(|_| timeout))
         .runtime(deadpool_postgres::Runtime::Tokio1)
         .build()?;
     match env::args().nth(1).as_deref() {
         Some("sqlx") => {
-            let pool = sqlx_pool().connect_lazy_with(PgConnectOptions::new_without_pgpass());
+            let pool = sqlx_pool()
+                .acquire_timeout(timeout)
+                .connect_lazy_with(PgConnectOptions::new_without_pgpass());
             let inbox = Inbox::new(SQLX_POOL.get_or_init(|| pool).clone()).schema(&*SCHEMA);
             serve(&runtime, &config, &|name, options| {
                 pooled::with_sqlx(&inbox, name, options)

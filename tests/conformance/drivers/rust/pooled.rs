@@ -101,6 +101,21 @@ impl<P: Pool> Client for Pooled<P> {
             .collect())
     }
 
+    fn call(&self, messages: Vec<Message<'static>>, is_batch: bool) -> Result<()> {
+        let consumer = self.1.clone();
+        tokio::spawn(async move {
+            let has_returned = match is_batch {
+                true => consumer.process_batch(&messages).await.is_ok(),
+                false => consumer.process(&messages[0]).await.is_ok(),
+            };
+            eprintln!(
+                "a call has {}",
+                if has_returned { "returned" } else { "failed" }
+            );
+        });
+        Ok(())
+    }
+
     async fn put(&self, message: &Message<'_>) -> Result<()> {
         Ok(self.1.put(message).await?)
     }

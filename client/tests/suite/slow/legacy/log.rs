@@ -1,40 +1,16 @@
 //! The log of the client has names and ids, but no payloads.
 
-use std::{
-    io,
-    sync::{Arc, Mutex},
-};
-
 use sequential_inbox_client::HandlerError;
-use tracing_subscriber::filter::LevelFilter;
 
-use crate::setting::{Inbox, both, message, process};
-
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl io::Write for Log {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap().write(text)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
+use crate::{
+    setting::{Inbox, both, message, process},
+    slow::log::Log,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_payload_is_logged() {
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_max_level(LevelFilter::TRACE)
-        .with_writer(move || writer.clone())
-        .finish();
     // This also takes what other tests log: none of them may show a payload.
-    tracing::subscriber::set_global_default(subscriber).unwrap();
-
+    let log = Log::start();
     let inbox = Inbox::new();
     let mut client = inbox.connect().await;
     for consumer in both() {
@@ -52,7 +28,7 @@ async fn no_payload_is_logged() {
             process(&consumer, &mut client, &message).await;
         }
     }
-    let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let log = log.text();
     assert!(!log.contains("SECRET"), "{log}");
     for expected in [
         r#"consumer="billing""#,

@@ -1,0 +1,72 @@
+//! What a consumer logs.
+
+use std::{
+    io,
+    sync::{Mutex, Once},
+};
+
+use sequential_inbox_client::{Message, consumer::Outcome::Processed};
+use tracing_subscriber::filter::LevelFilter;
+
+use crate::{
+    consumer::{inbox, write},
+    setting::Inbox,
+    spoiled::pool_of_one,
+};
+
+static TEXT: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+
+/// All that the tests of this process have logged since its first start.
+pub struct Log;
+
+impl Log {
+    pub fn start() -> Self {
+        static START: Once = Once::new();
+        let subscriber = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_max_level(LevelFilter::TRACE);
+        START.call_once(|| {
+            tracing::subscriber::set_global_default(subscriber.with_writer(|| Self).finish())
+                .unwrap()
+        });
+        Self
+    }
+
+    pub fn text(&self) -> String {
+        String::from_utf8(TEXT.lock().unwrap().clone()).unwrap()
+    }
+}
+
+impl io::Write for Log {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        TEXT.lock().unwrap().write(text)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A hook of a production pool could have begun this transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn test_pool_warns_once() {
+    let (database, log) = (Inbox::new(), Log::start());
+    let pool = pool_of_one(&database);
+    sqlx::raw_sql("BEGIN").execute(&pool).await.unwrap();
+    let consumer = inbox(pool).consumer("hooked", write, ()).test_pool(true);
+    for id in ["a", "b"] {
+        assert_eq!(
+            consumer
+                .process(&Message::new("event", id, b""))
+                .await
+                .unwrap(),
+            Processed
+        );
+    }
+    assert_eq!(
+        log.text()
+            .matches(r#"nothing is committed consumer="hooked""#)
+            .count(),
+        1
+    );
+}
