@@ -4,6 +4,7 @@
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/packages.sh
 . scripts/lib/on-server.sh
+. scripts/lib/docs.sh
 
 version=$(project_version)
 release=$packages/$version
@@ -60,6 +61,19 @@ check_crate() {
     check_worker "$crate.crate" "$target/released-example/debug/released-example"
 }
 
+# The feature `kafka` has its own files and dependencies. As in a user's new project, cargo chooses their versions.
+check_kafka_guide() {
+    local crate=sequential-inbox-$version
+    tar --extract --touch --file="$release/$crate.crate"
+    mkdir project
+    cd project
+    cargo init --quiet --vcs=none --name=released-guide
+    page_code docs/rust.md toml | sed "s|../sequential_inbox/client|../$crate|" >>Cargo.toml
+    save_page_files docs/rust.md
+    cargo build --quiet --target-dir "$target/released-example"
+    say "ok $crate.crate builds the Kafka service of docs/rust.md"
+}
+
 # check-package.sh installs the wheel.
 check_python() {
     local archive=sequential_inbox-$version.tar.gz
@@ -78,7 +92,7 @@ check_node() {
     check_worker "$archive" node worker.js
 }
 
-for check in check_crate check_python check_node; do
+for check in check_crate check_kafka_guide check_python check_node; do
     heading "${check#check_}"
     mkdir "$folder/$check"
     cd "$folder/$check"
