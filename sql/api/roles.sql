@@ -13,8 +13,9 @@ LANGUAGE sql STABLE AS $$
         OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
 $$;
 
--- Takes the advisory lock of inbox.sql's installer. GRANT locks no object, so of two that change the same one, the
--- second would fail with "tuple concurrently updated".
+-- Takes an advisory lock for this inbox's grants. GRANT locks no object, so of two that change the same one, the second
+-- would fail with "tuple concurrently updated". With the installer's lock, a migration that declares and then grants
+-- could deadlock with an installation.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -30,7 +31,7 @@ BEGIN
             format('access is not valid: "%s"', @extschema@._inbox_shorten(access)),
             'An access is a set of privileges.', 'Use ''consumer'', ''operator'' or ''monitor''.');
     END IF;
-    PERFORM pg_advisory_xact_lock(hashtext('sequential_inbox'));
+    PERFORM pg_advisory_xact_lock(hashtext('inbox_grant'), @extschema@._inbox_schema()::oid::integer);
 
     -- A role can be a consumer and a monitor. But an operator that becomes one of them must lose the rest.
     IF access <> 'operator' AND EXISTS (

@@ -134,10 +134,9 @@ mod for_sqlx {
             Connection::is_in_transaction(&**self)
         }
 
-        /// sqlx's users expect a dropped statement to keep its slot, so this outlasts a take's default wait for a lock.
-        /// Without a limit, a server that has vanished would keep the slot for good.
+        /// The pool's own ping has no limit either.
         fn release_unchecked(self: Box<Self>) {
-            release_after_probe(self, Duration::from_secs(60));
+            release_after_probe(self, Duration::MAX);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! connection, handlers that also use the pool would all wait for each other.
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc, Mutex, OnceLock,
     atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -23,18 +23,12 @@ pub(crate) struct Permits {
     of_workers: Limit,
     /// Whether a holder of these permits has ever asked for those of another pool.
     calls_other_pools: AtomicBool,
-    pub(super) progress: Progress,
+    pub(super) progress: Mutex<Progress>,
 }
 
 /// The right to hold one of the pool's connections.
 #[derive(Default)]
 pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
-
-impl Permit {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
 
 impl Permits {
     /// Returns how many permits a pool of this size has.

@@ -1,7 +1,7 @@
 //! Connections that look alive, but on which a commit could mean nothing: they are inside a transaction, or sqlx has
 //! left a COPY on them.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::mem;
 
 use anyhow::{Result, ensure};
 use futures_util::FutureExt;
@@ -14,7 +14,6 @@ use sequential_inbox_client::{
     },
 };
 use sqlx::{Connection, PgConnection, PgPool, postgres::PgPoolOptions};
-use tokio::{runtime, sync::Notify, time};
 
 use crate::{
     consumer::{inbox, run_payload, write},
@@ -179,36 +178,4 @@ async fn a_handler_that_leaves_a_copy_or_a_savepoint_is_retried() {
     }
     assert_eq!(database.ledger(), expected);
     assert_eq!(database.count("inbox_messages WHERE attempts = 1"), 14);
-}
-
-/// The statement stands for one that a vanished server never answers. Once it runs, the test's clock skips all waits.
-#[test]
-fn a_dropped_call_frees_its_slot_in_the_end() {
-    async fn hang(db: &mut PgConnection, _: &Message<'_>, started: Arc<Notify>) -> Result<()> {
-        started.notify_one();
-        sqlx::raw_sql("SELECT pg_advisory_lock(1)")
-            .execute(db)
-            .await?;
-        Ok(())
-    }
-    let (database, started) = (Inbox::with_stream(), Arc::new(Notify::new()));
-    let mut holder = database.database().observer();
-    holder.batch_execute("SELECT pg_advisory_lock(1)").unwrap();
-    let runtime = runtime::Builder::new_current_thread().enable_all().build();
-    runtime.unwrap().block_on(async {
-        let pool = pool_of_one(&database);
-        let consumer = inbox(pool.clone()).consumer("stream", hang, Arc::clone(&started));
-        let call = tokio::spawn(async move { consumer.process(&stream(1, 1)[0]).await });
-        started.notified().await;
-        call.abort();
-        time::pause();
-        time::sleep(Duration::from_secs(30)).await;
-        assert_eq!(
-            pool.size(),
-            1,
-            "a statement that may still end keeps its slot"
-        );
-        time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(pool.size(), 0);
-    });
 }

@@ -19,7 +19,7 @@ interface Entry {
 /** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
-  const turns = new Turns(pool, settings, settings.concurrency > 1 ? settings.leaseMs : 0);
+  const turns = new Turns(pool, settings, { maySkip: settings.concurrency === 1 });
   const { permits } = turns;
   // The savepoints of two tasks would alternate on a test's connection.
   const concurrency = permits === Permits.unlimited || settings.testPool ? 1 : settings.concurrency;
@@ -36,6 +36,12 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
   const finished = new AbortController();
   let unfinished = jobs.length;
 
+  async function processNext(share: Entry[], isOnlyTask: boolean): Promise<Outcome[]> {
+    // If the processor connected, it would postpone a message after a refusal, although another task could run it.
+    const connected = isOnlyTask ? undefined : await processor.inbox.connect();
+    return processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
+  }
+
   /**
    * Runs one message, batch or list, and returns whether the task can go on. A permit lasts no longer, or workers and
    * other calls would wait for a whole context.
@@ -45,15 +51,11 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
     const share = begun.pop() ?? takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
     if (share.length === 0 || errors.length > 0) return false;
     try {
-      // If the processor connected, it would postpone a message after a refusal, although another task could run it.
-      const connected = isOnlyTask ? undefined : await processor.inbox.connect();
-      const next = await processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
+      const next = await turns.note(processNext(share, isOnlyTask));
       for (const outcome of next) outcomes[share.shift()!.index] = outcome;
       unfinished -= next.length;
-      turns.note(true);
       return true;
     } catch (error) {
-      turns.note(false);
       if (isOnlyTask || !isRefusedConnection(error)) errors.push(error);
       return false;
     } finally {
@@ -64,19 +66,13 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
 
   const hasWork = (): boolean => begun.length + groups.length > 0 && errors.length === 0;
 
-  /** It ends at a stall of the pool, because another task may still be running. */
   async function runTask(): Promise<void> {
-    while (hasWork() && (await turns.take(finished.signal))) {
-      if (!(await permits.use(() => step(false)))) return;
-    }
+    while (hasWork()) if (!(await turns.tryRun(() => step(false), finished.signal))) return;
   }
 
   if (tasks > 1) await Promise.all(Array.from({ length: tasks }, runTask));
-  // The only task also gets what the others have left behind, after a refusal or a stall.
-  while (hasWork()) {
-    await turns.takeOrGoWithout();
-    if (!(await permits.use(() => step(true)))) break;
-  }
+  // The only task also gets what the others have left behind, because they got no turn or no connection.
+  while (hasWork()) if (!(await turns.run(() => step(true)))) break;
   if (errors.length > 0) throw errors[0];
   return outcomes;
 }

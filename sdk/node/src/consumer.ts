@@ -68,7 +68,8 @@ export class Consumer {
     const job = this.#jobOf(delivery);
     const ofWorkers = this.#lent.get(job.message.messageId);
     if (ofWorkers) return ofWorkers.process(job);
-    const outcome = await new Turns(this.#database.pool, this.#settings).run(() => this.#processor.process(job));
+    const turns = new Turns(this.#database.pool, this.#settings, { maySkip: true });
+    const outcome = await turns.run(() => turns.note(this.#processor.process(job)));
     await this.#considerWorkers([outcome]);
     return outcome;
   }

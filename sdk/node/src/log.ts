@@ -26,8 +26,9 @@ export function warnOnce(settings: Settings, text: string, detail = ""): void {
 
 const testedNames = new Set<string>();
 
-/** A test's transaction looks like one that a hook of the pool has begun in production. Tests often make many consumers. */
+/** A test's transaction looks like one that a hook of the pool has begun in production. Jest and Vitest set NODE_ENV. */
 export function warnOfTestPool(settings: Settings): void {
+  if (process.env.NODE_ENV === "test") return; // some suites fail at any log
   if (!testedNames.has(settings.name)) warn(settings, "testPool is set, so nothing is committed");
   testedNames.add(settings.name);
 }

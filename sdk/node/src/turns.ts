@@ -1,83 +1,106 @@
 // Limits how long process() and processBatch() wait for a permit (W42).
 //
-// A call waits as long as the calls with a permit succeed, because its turn is then coming. Otherwise the pool has
-// *stalled*: the database does not answer, or each handler waits for a request that is itself in this queue. The call then
-// goes on without a permit, so that it gets the free connection or the pool's own timeout.
+// A call waits as long as the calls with a permit succeed, because its turn is then coming. After 10 seconds without
+// a success, the pool has *stalled*, and the first of these rows applies:
+//
+// | if | the call |
+// |---|---|
+// | Its consumer has no permit. The handlers of the others may be waiting for this very call. | goes on without one |
+// | A call has met an outage meanwhile. | fails too |
+// | The stall has lasted for another lease. | fails |
+//
+// Only one call of a consumer thus goes on. A crowd would take the free connection from handlers that are only slow.
 
 import type { Pool } from "pg";
 import { DEADLINE_MS } from "./deadlines.js";
 import { warn } from "./log.js";
 import { Permits } from "./permits.js";
 import type { Settings } from "./policy.js";
+import type { Outcome } from "./processor.js";
 import { now } from "./time.js";
+import { isLoss, isOutage } from "./transaction.js";
 
-/** How the calls with a permit of one pool have ended. */
+/** How often a call looks at a stalled pool. */
+const LOOK_MS = 1000;
+const NO_STOP = new AbortController().signal;
+
+/** What the calls of one pool are doing. */
 class Progress {
+  /** The consumer of each turn. */
+  readonly running: string[] = [];
   succeededAt = -Infinity;
-  isFailing = false;
-  hasWarned = false;
+  outageAt = -Infinity;
 }
 
 const progresses = new WeakMap<Pool, Progress>();
-const NO_STOP = new AbortController().signal;
 
 /** The turns of one call. */
 export class Turns {
   readonly permits: Permits;
   readonly #progress: Progress;
   readonly #settings: Settings;
-  readonly #graceMs: number;
+  readonly #maySkip: boolean;
   readonly #since = now();
   #isWithout = false;
 
-  /** The call waits `graceMs` longer unless calls fail, because their handlers may only be slow. */
-  constructor(pool: Pool, settings: Settings, graceMs = 0) {
+  /** Tasks may not skip the queue: they come from a broker's loop, which repeats a failed call. */
+  constructor(pool: Pool, settings: Settings, { maySkip }: { maySkip: boolean }) {
     this.permits = Permits.ofCaller(pool);
     this.#progress = progresses.get(pool) ?? new Progress();
     progresses.set(pool, this.#progress);
     this.#settings = settings;
-    this.#graceMs = graceMs;
+    this.#maySkip = maySkip;
   }
 
-  /** Returns false if the pool has stalled, or at `stop`. */
-  take(stop: AbortSignal): Promise<boolean> {
-    // A failure can end the grace meanwhile.
-    return this.permits.take(stop, () => Math.min(this.#msLeft, DEADLINE_MS));
+  /** Runs one transaction in its turn. It must call note(). Returns nothing if it gets no turn, or at `stop`. */
+  async tryRun<T>(work: () => Promise<T>, stop = NO_STOP): Promise<T | undefined> {
+    this.#isWithout = false;
+    if (!(await this.permits.take(stop, () => this.#msToWait))) {
+      if (stop.aborted || !this.#canSkip) return undefined;
+      this.#skip();
+    }
+    const { running } = this.#progress;
+    running.push(this.#settings.name);
+    return this.permits.use(() => work().finally(() => running.splice(running.indexOf(this.#settings.name), 1)));
   }
 
-  /** For a call that has only one task. Like take(), it must be followed by permits.use(). */
-  async takeOrGoWithout(): Promise<void> {
-    this.#isWithout = !(await this.take(NO_STOP));
-    if (!this.#isWithout) return;
-    this.permits.overdraw();
-    if (this.#progress.hasWarned) return;
-    this.#progress.hasWarned = true;
-    warn(this.#settings, "calls stop waiting for their turn on the pool, because none has succeeded for 10 seconds: "
-      + "the database may be down, or the handlers may be waiting for such a call");
+  /** Does the same, but rejects if it gets no turn. */
+  async run<T extends string | boolean>(work: () => Promise<T>): Promise<T> {
+    const result = await this.tryRun(work);
+    if (result !== undefined) return result;
+    throw new Error("the call has got no turn on the pool, because no call succeeds: "
+      + "the database is down, or handlers have outlived their lease");
   }
 
-  /** Notes how a transaction has ended. A success without a permit does not move the queue, and so does not count. */
-  note(hasSucceeded: boolean): void {
-    if (this.#isWithout || this.permits === Permits.unlimited) return;
-    this.#progress.isFailing = !hasSucceeded;
-    if (hasSucceeded) Object.assign(this.#progress, { succeededAt: now(), hasWarned: false });
-  }
-
-  /** Runs a call that needs only one turn. */
-  async run<T>(work: () => Promise<T>): Promise<T> {
-    await this.takeOrGoWithout();
-    let hasSucceeded = false;
+  /** Notes how a transaction ends. A success without a permit does not move the queue, and so does not count. */
+  async note<T extends Outcome | Outcome[]>(transaction: Promise<T>): Promise<T> {
+    if (this.permits === Permits.unlimited) return transaction;
     try {
-      const result = await this.permits.use(work);
-      hasSucceeded = true;
+      const result = await transaction;
+      const isFailedBatch = Array.isArray(result) && result.length === 0; // also in an outage
+      if (!this.#isWithout && !isFailedBatch) this.#progress.succeededAt = now();
       return result;
-    } finally {
-      this.note(hasSucceeded);
+    } catch (error) {
+      if (isOutage(error) || isLoss(error)) this.#progress.outageAt = now();
+      throw error;
     }
   }
 
-  get #msLeft(): number {
-    const { succeededAt, isFailing } = this.#progress;
-    return Math.max(this.#since, succeededAt) + DEADLINE_MS + (isFailing ? 0 : this.#graceMs) - now();
+  #skip(): void {
+    this.#isWithout = true;
+    this.permits.overdraw();
+    warn(this.#settings, "a call goes on without its turn on the pool, because none has succeeded for 10 seconds: "
+      + "if handlers wait for it in another request, let them call it directly");
+  }
+
+  get #canSkip(): boolean {
+    return this.#maySkip && !this.#progress.running.includes(this.#settings.name);
+  }
+
+  get #msToWait(): number {
+    const start = Math.max(this.#since, this.#progress.succeededAt);
+    const stallMs = now() - start - DEADLINE_MS;
+    if (stallMs < 0) return -stallMs;
+    return this.#canSkip || this.#progress.outageAt > start || stallMs >= this.#settings.leaseMs ? 0 : LOOK_MS;
   }
 }

@@ -70,11 +70,14 @@ test("outside a transaction, testPool commits nothing either", async (t) => {
   assert.deepEqual(await committed(), []);
 });
 
-test("if a hook of the pool begins transactions, testPool warns once", async (t) => {
+test("if a hook of the pool begins transactions, testPool warns once, unless the runner says that this is a test", async (t) => {
   const own = new pg.Pool({ connectionString }).on("connect", (client) => void client.query("BEGIN"));
   t.after(() => own.end());
   const warnings: string[] = [];
   const options = { testPool: true, logger: { warn: (text: string) => void warnings.push(text) } };
+  process.env.NODE_ENV = "test";
+  assert.equal(await new Consumer(own, "tested", book, options).process({ id: "a" }), "processed");
+  process.env.NODE_ENV = "production";
   for (const id of ["a", "b"]) assert.equal(await new Consumer(own, "hooked", book, options).process({ id }), "processed");
   assert.deepEqual(warnings, ["hooked: testPool is set, so nothing is committed"]);
 });

@@ -20,7 +20,8 @@ FALLS_TO_LOG = 3
 SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
 
 Single = Callable[[Job], Awaitable[Outcome]]
-NextTurn = Callable[[], Awaitable[bool]]  # waits between two steps, and returns false to stop
+# Waits between two steps, and returns false to stop. It learns whether the last one has finished a message.
+NextTurn = Callable[[bool], Awaitable[bool]]
 
 log = logging.getLogger("sequential_inbox")
 
@@ -40,8 +41,9 @@ class Batches:
     async def run(self, next_turn: NextTurn | None = None) -> list[Outcome]:
         try:
             while self.todo:
-                self.outcomes += [outcome for _, outcome in await self.step()]
-                if self.todo and next_turn and not await next_turn():
+                finished = await self.step()
+                self.outcomes += [outcome for _, outcome in finished]
+                if self.todo and next_turn and not await next_turn(bool(finished)):
                     break
         finally:
             if self.exit:  # a signal handler may have raised it

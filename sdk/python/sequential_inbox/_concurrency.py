@@ -2,20 +2,19 @@
 
 import math
 from collections import defaultdict, deque
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
-from ._batches import Batches, NextTurn
+from ._batches import NextTurn
 from ._bulk import lists_or_batches
 from ._errors import got_no_connection
 from ._message import Outcome
 from ._permits import Permit, Semaphore
 from ._processor import Job, Processor
 from ._styles import Event, Task, join
-from ._turns import Turns
+from ._turns import Stalled, Turns
 
 BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
@@ -33,28 +32,22 @@ class ConcurrentCall:
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
+        in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
         if not self.todo or not (semaphore := semaphore_for_caller(consumer)):
-            return await self.batches(range(len(self.jobs))).run()
-        turns = Turns(consumer, semaphore, consumer.lease.total_seconds() if consumer.concurrency > 1 else 0)
+            return await in_turn.run()
+        turns = Turns(consumer, semaphore, may_skip=consumer.concurrency == 1)
         if (tasks := self.count_tasks(semaphore)) > 1:
-            await self.run_side_by_side(turns, tasks)
-        if rest := [it for it in range(len(self.jobs)) if it not in self.outcomes]:
-            self.outcomes.update(zip(rest, await self.run_in_turn(turns, rest), strict=True))
-        return [self.outcomes[index] for index in range(len(self.jobs))]
+            return await self.run_side_by_side(turns, tasks)
+        with turns.queue() as permit:
+            await turns.take(permit, wake := consumer._style.event())
+            return await turns.note(in_turn.run(partial(self.next_turn, turns, permit, wake)))
 
-    def batches(self, indexes: Iterable[int]) -> Batches:
-        return lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in indexes), self.consumer._deliver)
-
-    async def run_in_turn(self, turns: Turns, indexes: list[int]) -> list[Outcome]:
+    async def next_turn(self, turns: Turns, permit: Permit, wake: Event, has_finished: bool) -> bool:
         """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
-
-        async def next_turn(permit: Permit) -> bool:
-            turns.note(True)
-            permit.queue_again()
-            await turns.take_or_go_without(permit)
-            return True
-
-        return await turns.run(lambda permit: self.batches(indexes).run(partial(next_turn, permit)))
+        if has_finished:  # a batch or a list also fails without an error in an outage
+            turns.note_success()
+        permit.queue_again()
+        return await turns.take(permit, wake, lambda: not self.errors)
 
     def count_tasks(self, semaphore: Semaphore) -> int:
         if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
@@ -62,22 +55,18 @@ class ConcurrentCall:
         useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
         return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
-    async def run_side_by_side(self, turns: Turns, tasks: int) -> None:
-        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them.
-
-        At a stall of the pool, a task ends too, because another may still be running. If all have, this leaves the rest.
-        """
+    async def run_side_by_side(self, turns: Turns, tasks: int) -> list[Outcome]:
+        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
         for it in self.jobs:
             it.has_other_tasks = True
         while self.todo:
-            finished, refused = len(self.outcomes), len(self.refusals)
-            await self.run_tasks(turns, max(tasks - refused, 1))
+            finished = len(self.outcomes)
+            await self.run_tasks(turns, max(tasks - len(self.refusals), 1))
             if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
                 raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
-            if len(self.refusals) == refused:
-                break
             if len(self.outcomes) == finished:
                 raise self.refusals[-1]
+        return [self.outcomes[index] for index in range(len(self.jobs))]
 
     async def run_tasks(self, turns: Turns, count: int) -> None:
         style, even_share = self.consumer._style, math.ceil(len(self.jobs) / count)
@@ -109,40 +98,34 @@ class ConcurrentCall:
 
     async def run_task(self, turns: Turns, wake: Event, even_share: int) -> None:
         try:
-            goes_on = True
-            while goes_on and self.has_work():
-                with Permit(turns.semaphore) as permit:
-                    if goes_on := await turns.take(permit, wake, self.has_work):
+            has_connection = True
+            while has_connection and self.has_work():
+                with turns.queue() as permit:
+                    if await turns.take(permit, wake, self.has_work):
                         share = self.take_share(min(self.size.messages(), even_share))
-                        goes_on = await self.run_share(share, turns, partial(self.next_turn, turns, permit, wake))
+                        has_connection = await self.run_share(share, turns, partial(self.next_turn, turns, permit, wake))
+        except Stalled as error:
+            self.refusals.append(error)
         except BaseException as error:  # the wait was cancelled
             self.errors.append(error)
         finally:
             self.wake_tasks()
             self.consumer._style.close_connections()
 
-    async def next_turn(self, turns: Turns, permit: Permit, wake: Event) -> bool:
-        turns.note(True)
-        permit.queue_again()
-        return await turns.take(permit, wake, lambda: not self.errors)
-
     async def run_share(self, share: list[int], turns: Turns, next_turn: NextTurn) -> bool:
-        """Returns whether it has finished the share. Otherwise it hands the rest to the other tasks."""
-        batches = self.batches(share)
+        """Returns false if it has got no turn or no connection, and has handed the rest of the share to the other tasks."""
+        batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
         try:
-            await batches.run(next_turn)
-            if share and not batches.todo:
-                turns.note(True)
+            await turns.note(batches.run(next_turn))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
-            turns.note(False)
-            if isinstance(error, Exception) and got_no_connection(error):
+            if isinstance(error, Stalled) or (isinstance(error, Exception) and got_no_connection(error)):
                 self.refusals.append(error)
-            else:
-                self.errors.append(error)  # before the permit lets another task start
-        self.outcomes.update(zip(share, batches.outcomes, strict=False))
-        if rest := share[len(batches.outcomes) :]:
-            self.todo.appendleft(rest)
-        return not rest
+                self.todo.appendleft(share[len(batches.outcomes) :])
+                return False
+            self.errors.append(error)  # before the permit lets another task start
+        finally:
+            self.outcomes.update(zip(share, batches.outcomes, strict=False))
+        return True
 
     def take_share(self, messages: int) -> list[int]:
         """Takes whole groups until it has that many messages, or one group if they are too few for a batch."""
@@ -156,7 +139,10 @@ class ConcurrentCall:
 async def deliver_in_turn(consumer: Processor[Any], job: Job) -> Outcome:
     if not (semaphore := semaphore_for_caller(consumer)):
         return await consumer._deliver(job)
-    return await Turns(consumer, semaphore).run(lambda _: consumer._deliver(job))
+    turns = Turns(consumer, semaphore, may_skip=True)
+    with turns.queue() as permit:
+        await turns.take(permit, consumer._style.event())
+        return await turns.note(consumer._deliver(job))
 
 
 def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:

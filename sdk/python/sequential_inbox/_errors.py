@@ -29,6 +29,10 @@ class ForeignTransaction(ConnectionError):
     """Is raised to the caller at once: a test whose transaction is gone must not go on to commit on another connection."""
 
 
+class NoTest(RuntimeError):
+    """test_pool is set by mistake."""
+
+
 def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseException]:
     """Yields the error and all that it wraps, the outermost first.
 

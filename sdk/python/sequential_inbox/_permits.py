@@ -20,7 +20,7 @@ class Semaphore:
         self.queue: dict[Permit, None] = {}  # an ordered set
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
         self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
-        self.succeeded_at, self.is_failing, self.has_warned = -math.inf, False, False  # see _turns.py
+        self.succeeded_at = self.outage_at = -math.inf  # of its calls: see _turns.py
 
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
@@ -49,8 +49,9 @@ class Semaphore:
 class Permit:
     """Queues when it is created. Release it, whether it was granted or not."""
 
-    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False) -> None:
+    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False, caller: str | None = None) -> None:
         self.semaphore, self.is_for_worker = semaphore, is_for_worker
+        self.caller = caller  # the name of the consumer, unless it is for a worker
         self.wake: Event | None = None  # only during wait()
         semaphore.queue[self] = None
 

@@ -12,6 +12,7 @@ from ._errors import (
     DISK_FULL,
     CommitWaits,
     ForeignTransaction,
+    NoTest,
     decision,
     got_no_connection,
     is_invalid,
@@ -157,7 +158,7 @@ class Processor(HandlerRunner[Handler]):
 
     def _is_interruption(self, error: BaseException) -> bool:
         """Such an error is not the message's fault. It is passed on, so the message is not acknowledged."""
-        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled) or self._style.is_cancellation(error)
+        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled | NoTest) or self._style.is_cancellation(error)
 
     def _log(self, message: Message, error: BaseException, result: str) -> None:
         """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""

@@ -9,7 +9,7 @@ from functools import cache, lru_cache, partial
 from pkgutil import resolve_name
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, ExceptionContext, TextClause, __version__, event, text
+from sqlalchemy import Connection, ExceptionContext, StaticPool, TextClause, __version__, event, text
 from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
@@ -19,7 +19,7 @@ from ._deadline import Deadline
 from ._drivers import driver_class
 from ._drivers.asyncpg import Asyncpg
 from ._drivers.base import Driver
-from ._errors import add_reason, log_callback
+from ._errors import NoTest, add_reason, log_callback
 from ._message import Message
 from ._policy import Isolation, Policy
 from ._transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
@@ -37,7 +37,7 @@ PRIVATE_MEMBERS = {
 }
 NO_TEST = (
     "test_pool is set, but no test has begun a transaction: this one has ended when the pool got its connection back. "
-    "Outside tests, remove that option"
+    "Outside tests, remove that option. A test must lend its connection, or set pool_reset_on_return=None"
 )
 
 log = logging.getLogger("sequential_inbox")
@@ -299,9 +299,9 @@ class Savepoint(SqlalchemyTransaction):
 
     def check_after_release(self) -> None:
         """Until now, a transaction that a hook of the engine has begun has looked like a test's."""
-        if self.outlives_checkin is False:
-            raise RuntimeError(NO_TEST)
-        if self.outlives_checkin:  # an engine without a reset can be a test's or not
+        if self.outlives_checkin is False and not isinstance(self.connection.engine.pool, StaticPool):
+            raise NoTest(NO_TEST)
+        if self.outlives_checkin is not None:  # a StaticPool, or a pool without a reset, can be a test's or not
             warn_of_test_pool(self.deadline.consumer)
 
 

@@ -145,11 +145,12 @@ def test_the_option_raises_if_only_a_hook_has_begun_the_transaction(name: str, h
     assert (ledger(), stored()) == ([], [])
 
 
-def test_the_option_warns_once_if_the_pool_does_not_end_a_hooks_transaction(caplog: LogCaptureFixture) -> None:
+@mark.parametrize(("name", "options"), [("unreset", {"pool_reset_on_return": None}), ("static", {"poolclass": StaticPool})])
+def test_the_option_warns_once_if_the_pool_may_be_a_tests(name: str, options: dict[str, Any], caplog: LogCaptureFixture) -> None:
     with started("psycopg2") as stack:
-        stack.source = engine = create_engine("postgresql+psycopg2://", pool_reset_on_return=None)
+        stack.source = engine = create_engine("postgresql+psycopg2://", **options)
         event.listen(engine, "checkout", lambda db, *_: db.cursor().execute("SELECT 1"))
-        consumer = stack.consumer("unreset", stack.book, test_pool=True)
+        consumer = stack.consumer(name, stack.book, test_pool=True)
         assert [consumer.process(Message(it)) for it in "ab"] == ["processed"] * 2
         engine.dispose()
-    assert caplog.messages == ["unreset: test_pool is set, so nothing is committed"]
+    assert caplog.messages == [f"{name}: test_pool is set, so nothing is committed"]

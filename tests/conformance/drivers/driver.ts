@@ -126,7 +126,7 @@ function replaceConsumer(name: string, policy: Partial<Policy> = {}): Consumer {
 const consumer = (name: string): Consumer => consumers.get(name) ?? replaceConsumer(name);
 const asText = (m: Message): Message => ({ ...m, payload: undefined, payloadText: String(m.payload) });
 const withSurrogates = (text?: string | null): string | null => text?.replaceAll("?", "\ud800") ?? null;
-const logEnd = (call: Promise<unknown>): void => void call.then(() => "returned", () => "failed").then((it) => console.warn(`a call has ${it}`));
+const logEnd = (call: Promise<unknown>): void => void call.then(() => "returned", (error) => `failed: ${error}`).then((it) => console.warn(`a call has ${it}`));
 
 /** Each resolves to the outcome, if it has one. */
 const commands: Record<string, (name: string, m: Message) => Promise<string | void>> = {

@@ -196,8 +196,8 @@ class Driver(ABC):
         try:
             await settled(method(argument))
             log.info("a call has returned")
-        except Exception:
-            log.info("a call has failed")
+        except Exception as error:
+            log.info("a call has failed: %s", error)
 
     async def effect(self, db: Any, name: str, it: Message) -> Any:
         fault = await self.query(db, EFFECT, {

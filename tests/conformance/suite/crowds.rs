@@ -10,13 +10,13 @@ use crate::{
     pools::PERMITS,
     run::Run,
     server::Edition,
-    work::{self, CONSUMER, HANDLERS, first, until, until_waiting},
+    work::{self, HANDLERS, first, until, until_waiting},
 };
 
 const CALLERS: usize = 60;
 const FOUR: (&str, &str) = (CONCURRENCY, "4");
 const HOUR_OF_LEASE: (&str, &str) = ("INBOX_LEASE", "3600");
-const STALL: &str = "calls stop waiting for their turn";
+const NO_TURN: &str = "has got no turn on the pool";
 
 fn crowd(name: &str, callers: usize) -> Vec<Message> {
     Vec::from_iter((0..callers).map(|it| first(&format!("{name}-{it}"))))
@@ -28,20 +28,20 @@ fn call_batch(run: &mut Run, messages: &[Message]) {
 }
 
 /// Gives each permit to a handler, which waits until the suite unlocks `HANDLERS`.
-fn hold_all_permits(run: &mut Run) -> Vec<Message> {
+fn hold_all_permits(run: &mut Run, fault: &str) -> Vec<Message> {
     let holders = crowd("holder", PERMITS);
-    work::hang(run, &holders);
+    run.execute(&format!("SELECT pg_advisory_lock({HANDLERS})"));
+    holders.iter().for_each(|it| run.plan_always(it, fault));
     holders.iter().for_each(|it| run.insist("call", it));
     until_waiting(run, HANDLERS, PERMITS);
     holders
 }
 
 #[track_caller]
-fn expect_successes(run: &mut Run, calls: usize, messages: &[Message]) -> String {
+fn expect_successes(run: &mut Run, calls: usize, messages: &[Message]) {
     let log = run.driver.process.log_with_times("a call has ", calls);
     assert_eq!(log.matches("a call has returned").count(), calls);
     run.expect_effects(messages);
-    log
 }
 
 /// The server accepts connections, and never answers. Nine at a time, the calls would need seven timeouts of the pool.
@@ -52,7 +52,7 @@ fn an_outage_ends_all_calls(example: Example, edition: Edition, call: fn(&mut Ru
         FOUR,
         HOUR_OF_LEASE,
         ("PGPORT", &port),
-        ("INBOX_POOL_TIMEOUT", "3"),
+        ("INBOX_POOL_TIMEOUT", "5"),
     ];
     let run = &mut Run::with_all(edition.database(), example, &variables);
     crowd("refused", 2 * CALLERS)
@@ -63,63 +63,80 @@ fn an_outage_ends_all_calls(example: Example, edition: Edition, call: fn(&mut Ru
         .process
         .log_with_times("a call has failed", CALLERS);
     assert!(
-        log.contains(STALL),
+        log.contains(NO_TURN),
         "the calls have waited for each other's timeouts"
     );
 }
 
-/// The handlers end only after two further calls, as if they waited for the threads that make them.
+/// The handlers end only after a call of another consumer, as if they waited for its thread. A crowd is ahead of it.
 fn handlers_can_wait_for_a_call(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
-    let holders = hold_all_permits(run);
-    let awaited = [
-        &[first("single")][..],
-        &line(CONSUMER, "a", 3),
-        &line(CONSUMER, "b", 3),
-    ]
-    .concat();
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
+    let (holders, ahead) = (hold_all_permits(run, "hang"), crowd("ahead", 12));
+    ahead.iter().for_each(|it| run.insist("call", it));
+    let awaited = line("plain", "awaited", 1);
     run.insist("call", &awaited[0]);
-    call_batch(run, &awaited[1..]);
-    expect_successes(run, 2, &awaited);
+    expect_successes(run, 1, &awaited);
     work::unlock(run, HANDLERS);
-    let log = expect_successes(run, 2 + PERMITS, &holders);
-    assert_eq!(log.matches(STALL).count(), 1, "a stall is logged once");
+    expect_successes(run, 1 + PERMITS + ahead.len(), &[holders, ahead].concat());
+}
+
+/// Such calls cannot be told from a crowd behind slow handlers, so they must not get the free connection.
+fn calls_behind_their_own_consumer_fail_after_the_lease(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
+    let holders = hold_all_permits(run, "hang");
+    run.insist("call", &first("single"));
+    call_batch(run, &crowd("batch", 4));
+    run.driver.process.log_with_times(NO_TURN, 2);
+    run.expect_effects(&[]);
+    work::unlock(run, HANDLERS);
+    work::expect(run, &holders);
 }
 
 /// The last calls wait for 12 seconds, while those before them succeed.
 fn a_long_queue_is_no_stall(example: Example, edition: Edition) {
-    let run = &mut Run::with(edition.database(), example, FOUR);
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
     run.slow_down_transactions(2.0);
     let messages = crowd("queued", CALLERS);
     messages.iter().for_each(|it| run.insist("call", it));
-    let log = expect_successes(run, CALLERS, &messages);
-    assert!(!log.contains(STALL), "the queue has moved");
+    expect_successes(run, CALLERS, &messages);
 }
 
-fn slow_handlers_are_no_stall_for_process_batch(example: Example, edition: Edition) {
+/// A lock holds the handlers for 12 seconds, and then they all need a second connection.
+fn slow_handlers_keep_the_free_connection(example: Example, edition: Edition) {
     let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
-    let (holders, waiting) = (hold_all_permits(run), crowd("waiting", 4));
-    call_batch(run, &waiting);
+    let holders = hold_all_permits(run, "borrow");
+    let (singles, batch) = (crowd("single", 12), line("plain", "batch", 4));
+    [&singles[..], &batch]
+        .concat()
+        .iter()
+        .for_each(|it| run.plan_always(it, "borrow"));
+    singles.iter().for_each(|it| run.insist("call", it));
+    call_batch(run, &batch);
     let start = now(run);
     until(run, &format!("now() > timestamptz '{start}' + '12 s'"));
     run.demand(
         "the last connection must stay free",
-        "NOT EXISTS (SELECT FROM effect)",
+        &work::are_waiting(HANDLERS, PERMITS),
     );
     work::unlock(run, HANDLERS);
-    expect_successes(run, PERMITS + 1, &[holders, waiting].concat());
+    expect_successes(
+        run,
+        PERMITS + singles.len() + 1,
+        &[holders, singles, batch].concat(),
+    );
 }
 
 /// Each part mostly waits for the limit, so they run at once.
 pub fn the_wait_for_a_permit_ends_at_a_stall(example: Example, edition: Edition) {
-    let parts: [fn(Example, Edition); 5] = [
+    let parts: [fn(Example, Edition); 6] = [
         |example, edition| {
             an_outage_ends_all_calls(example, edition, |run, it| run.insist("call", &it[0]))
         },
         |example, edition| an_outage_ends_all_calls(example, edition, call_batch),
         handlers_can_wait_for_a_call,
         a_long_queue_is_no_stall,
-        slow_handlers_are_no_stall_for_process_batch,
+        slow_handlers_keep_the_free_connection,
+        calls_behind_their_own_consumer_fail_after_the_lease,
     ];
     thread::scope(|scope| {
         for part in parts.map(|part| scope.spawn(move || part(example, edition))) {

@@ -118,3 +118,13 @@ fn declarations_behind_a_vacuum_block_no_take() {
         });
     });
 }
+
+/// A migration keeps the lock of its grant until it commits.
+#[test]
+fn a_grant_does_not_block_the_installation_at_a_start() {
+    let mut migration = Edition::InboxSql.session(&[]);
+    migration.run("BEGIN; SELECT inbox_grant('pg_monitor', 'monitor')");
+    migration
+        .another()
+        .run(&format!("SET inbox_install.keep_newer = on; {INBOX_SQL}"));
+}

@@ -104,14 +104,14 @@ impl<P: Pool> Client for Pooled<P> {
     fn call(&self, messages: Vec<Message<'static>>, is_batch: bool) -> Result<()> {
         let consumer = self.1.clone();
         tokio::spawn(async move {
-            let has_returned = match is_batch {
-                true => consumer.process_batch(&messages).await.is_ok(),
-                false => consumer.process(&messages[0]).await.is_ok(),
+            let result = match is_batch {
+                true => consumer.process_batch(&messages).await.map(drop),
+                false => consumer.process(&messages[0]).await.map(drop),
             };
-            eprintln!(
-                "a call has {}",
-                if has_returned { "returned" } else { "failed" }
-            );
+            match result {
+                Ok(()) => eprintln!("a call has returned"),
+                Err(error) => eprintln!("a call has failed: {error}"),
+            }
         });
         Ok(())
     }
