@@ -22,15 +22,15 @@ use futures_util::{
 };
 pub use rdkafka::ClientConfig;
 use rdkafka::{
-    consumer::{Consumer as _, StreamConsumer},
-    error::{KafkaError, KafkaResult},
+    consumer::{Consumer as _, ConsumerContext, DefaultConsumerContext},
+    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::BorrowedMessage,
 };
 use tokio::{sync::oneshot, time};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::record::PAUSE;
+use self::{advice::advice_for, context::Client, record::PAUSE, watch::Watch};
 use crate::{
     consumer::{Consumer, Pool},
     deadline::DEADLINE,
@@ -39,8 +39,11 @@ use crate::{
     processing::policy::Policy,
 };
 
+mod advice;
+mod context;
 mod record;
 mod settings;
+mod watch;
 
 /// Why [`Kafka::run`] has ended before its shutdown.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +58,7 @@ pub enum Error {
         reason: &'static str,
     },
 
-    /// librdkafka refuses the configuration, or has met an error from which it cannot recover.
+    /// The configuration is invalid or names no broker, or librdkafka has met an error from which it cannot recover.
     #[error(transparent)]
     Kafka(#[from] KafkaError),
 
@@ -110,6 +113,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     /// If it returns [`Permanent`](crate::Permanent), as [`Message::parse`] does, or an error of serde_json or of the
     /// standard library's parsers for UTF-8 and numbers, the record becomes a dead letter without an id. Any other
     /// error or a panic may pass, as when a schema registry is down, so the record is repeated, and all others wait.
+    /// While one call outlives the consumer's [`lease`](Consumer::lease), [`is_alive`](Consumer::is_alive) is `false`.
     #[must_use]
     pub fn identify<J>(self, identify: J) -> Kafka<J>
     where
@@ -136,7 +140,24 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         consumer: &Consumer<P>,
         shutdown: impl Future,
     ) -> Result<(), Error> {
-        let kafka: StreamConsumer = settings::complete(&self.config)?.create()?;
+        self.run_with_context(DefaultConsumerContext, consumer, shutdown)
+            .await
+    }
+
+    /// Does the same as [`run`](Self::run), with rdkafka's callbacks for the tokens of OAUTHBEARER, and for statistics,
+    /// logs, errors and commits. **Those for rebalances are never called.** OAUTHBEARER needs rdkafka's feature `ssl`.
+    ///
+    /// # Errors
+    ///
+    /// Those of `run`.
+    pub async fn run_with_context<P: Pool>(
+        &self,
+        context: impl ConsumerContext + 'static,
+        consumer: &Consumer<P>,
+        shutdown: impl Future,
+    ) -> Result<(), Error> {
+        let config = settings::complete(&self.config)?;
+        let kafka = context::connect(config, context, &consumer.policy.name)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
 
         // When one of the three ends, its guard stops the others.
@@ -165,14 +186,19 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
 
     async fn receive<P: Pool>(
         &self,
-        kafka: &StreamConsumer,
+        kafka: &Client<impl ConsumerContext + 'static>,
         consumer: &Consumer<P>,
         stop: &CancellationToken,
     ) -> KafkaResult<()> {
+        let watch = Watch::start(&consumer.policy, &consumer.shared.identifying);
         let mut polls = kafka.stream().ready_chunks(poll_size(&consumer.policy));
         while let Some(Some(poll)) = stop.run_until_cancelled(polls.next()).await {
             let records = without_errors(poll)?;
-            if self.deliver(&records, consumer, stop).await.is_none() {
+            if self
+                .deliver(&records, consumer, &watch, stop)
+                .await
+                .is_none()
+            {
                 break;
             }
             for record in &records {
@@ -188,11 +214,13 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         &self,
         records: &[BorrowedMessage<'_>],
         consumer: &Consumer<P>,
+        watch: &Watch<'_>,
         stop: &CancellationToken,
     ) -> Option<()> {
         let mut messages = Vec::new();
         while let Some(next) = records.get(messages.len()) {
-            match record::identified(next, &self.identify).await {
+            let identifying = record::identified(next, &self.identify, &consumer.policy.name);
+            match watch.during(record::place(next), identifying).await {
                 Ok(message) => messages.push(message),
                 Err(delay) => stop.run_until_cancelled(time::sleep(delay)).await?,
             }
@@ -201,7 +229,11 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             let (consumer, sqlstate) = (&*consumer.policy.name, error.sqlstate());
             // Only the server's texts can quote a payload.
             let reason = sqlstate.is_none().then(|| error.to_string());
-            warn!(consumer, sqlstate, reason, "the records will be repeated");
+            let advice = sqlstate.and_then(advice_for);
+            warn!(
+                consumer,
+                sqlstate, reason, advice, "the records will be repeated"
+            );
             stop.run_until_cancelled(time::sleep(PAUSE)).await?;
         }
         Some(())
@@ -227,7 +259,7 @@ fn poll_size(policy: &Policy) -> usize {
     batch_size.max(for_all_connections).max(100)
 }
 
-/// Logs the errors from which librdkafka recovers by itself.
+/// Leaves out the errors from which librdkafka recovers by itself. The context has logged them.
 fn without_errors(
     poll: Vec<KafkaResult<BorrowedMessage<'_>>>,
 ) -> KafkaResult<Vec<BorrowedMessage<'_>>> {
@@ -236,7 +268,11 @@ fn without_errors(
         match received {
             Ok(record) => records.push(record),
             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error),
-            Err(error) => warn!(%error, "Kafka has reported an error"),
+            // With `auto.offset.reset=error`, librdkafka never fetches that partition again.
+            Err(error @ KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)) => {
+                return Err(error);
+            }
+            Err(_) => {}
         }
     }
     Ok(records)
@@ -264,7 +300,7 @@ async fn until_shutdown_timeout(
 
 /// Commits the stored offsets, and leaves the group. That blocks a thread, and without a broker it lasts for the
 /// group's session timeout. The runtime would wait for `spawn_blocking` before it lets the process end.
-async fn close(kafka: StreamConsumer) {
+async fn close(kafka: Client<impl ConsumerContext + 'static>) {
     let (is_open, closed) = oneshot::channel::<()>();
     // If there is no thread to be had, this one drops both.
     _ = thread::Builder::new().spawn(move || drop((kafka, is_open)));

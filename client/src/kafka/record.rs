@@ -28,6 +28,7 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 pub(super) async fn identified<'r>(
     record: &'r BorrowedMessage<'_>,
     identify: &impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+    consumer: &str,
 ) -> Result<Message<'r>, Duration> {
     let mut message = read(record);
     let mut changed = message.clone();
@@ -39,9 +40,22 @@ pub(super) async fn identified<'r>(
         Ok(()) => {
             (message.id, message.context) = (changed.id, changed.context);
             (message.message_type, message.position) = (changed.message_type, changed.position);
+            if message.id.is_empty() {
+                warn!(
+                    consumer,
+                    record = place(record),
+                    "the record has no id: check its header `id`, or identify"
+                );
+            }
         }
         Err(error) => {
             let kind = bad_content(&error).ok_or_else(|| delay_after(&error, record))?;
+            warn!(
+                consumer,
+                record = place(record),
+                error = kind,
+                "identify has refused the record"
+            );
             // Without an id, it is a dead letter. The error's text could vary, and a redelivery would then leave another.
             (message.id, message.context, message.message_type) = Default::default();
             message.headers["identity_error"] = kind.into();
@@ -75,7 +89,7 @@ fn headers(record: &BorrowedMessage<'_>) -> Map<String, Value> {
         .collect()
 }
 
-fn place(record: &BorrowedMessage<'_>) -> String {
+pub(super) fn place(record: &BorrowedMessage<'_>) -> String {
     let (topic, partition, offset) = (record.topic(), record.partition(), record.offset());
     format!("{topic}-{partition}@{offset}")
 }

@@ -1,6 +1,6 @@
 //! The settings of librdkafka that the loop needs.
 
-use rdkafka::ClientConfig;
+use rdkafka::{ClientConfig, error::KafkaError};
 
 use super::Error;
 
@@ -32,6 +32,13 @@ const REFUSED: [(&str, &str, &str); 4] = [
     ("auto.commit.interval.ms", "0", NO_COMMITS),
 ];
 
+/// Without one of these, librdkafka would idle for ever.
+const BROKERS: [&str; 3] = [
+    "bootstrap.servers",
+    "metadata.broker.list",
+    "test.mock.num.brokers",
+];
+
 /// Adds the defaults. librdkafka parses the values before they are compared, because it accepts many spellings.
 pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
     let mut config = config.clone();
@@ -45,6 +52,11 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
         if parsed.get(name)?.trim_end_matches('\0') == value {
             return Err(Error::Refused { name, reason });
         }
+    }
+    let mut brokers = BROKERS.into_iter().filter_map(|it| config.get(it));
+    if brokers.all(|it| it.trim_matches([' ', ',']).is_empty()) {
+        let reason = "the Kafka setting bootstrap.servers must name a broker";
+        return Err(KafkaError::ClientCreation(reason.into()).into());
     }
     Ok(config)
 }

@@ -8,12 +8,14 @@ use std::{
 use super::{
     patience::{Commits, Patience},
     permits::Permits,
-    running::Running,
+    running::{Running, StartTimes},
 };
 
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
     pub(crate) running: Running,
+    /// The Kafka loops' running calls of `identify`.
+    pub(crate) identifying: StartTimes,
     /// The reasons for which lists have failed without a bad message.
     pub(crate) logged_reasons: Mutex<HashSet<String>>,
     pub(crate) has_warned_of_test_pool: AtomicBool,

@@ -1,0 +1,78 @@
+//! Logs what librdkafka reports, and passes its callbacks on to the application's context.
+//!
+//! rdkafka writes to the crate `log`, which many services never set up. Its feature `tracing` would cure that, but would
+//! also move the logs of the application's own producers and consumers.
+
+use std::error::Error as StdError;
+
+use rdkafka::{
+    ClientConfig, ClientContext, TopicPartitionList,
+    client::OAuthToken,
+    config::RDKafkaLogLevel as Level,
+    consumer::{ConsumerContext, StreamConsumer},
+    error::{KafkaError, KafkaResult},
+};
+use tracing::{debug, warn};
+
+pub(super) type Client<C> = StreamConsumer<Logging<C>>;
+
+pub(super) struct Logging<C> {
+    inner: C,
+    consumer: String,
+    /// Whether the application gets rdkafka's own warnings, which ours would then double.
+    is_rdkafka_heard: bool,
+}
+
+pub(super) fn connect<C: ConsumerContext + 'static>(
+    mut config: ClientConfig,
+    inner: C,
+    consumer: &str,
+) -> KafkaResult<Client<C>> {
+    // rdkafka chooses this level if nobody listens. It would hide the warning about skipped records.
+    let is_unheard = |config: &ClientConfig| matches!(config.log_level, Level::Error);
+    if is_unheard(&config) {
+        config.set_log_level(Level::Warning);
+    }
+    config.create_with_context(Logging {
+        inner,
+        consumer: consumer.to_owned(),
+        is_rdkafka_heard: !is_unheard(&ClientConfig::new()),
+    })
+}
+
+impl<C: ClientContext> ClientContext for Logging<C> {
+    const ENABLE_REFRESH_OAUTH_TOKEN: bool = C::ENABLE_REFRESH_OAUTH_TOKEN;
+
+    fn log(&self, level: Level, facility: &str, text: &str) {
+        let consumer = &*self.consumer;
+        match level {
+            _ if self.is_rdkafka_heard => {}
+            Level::Notice | Level::Info | Level::Debug => {
+                debug!(target: "librdkafka", consumer, facility, "{text}");
+            }
+            _ => warn!(target: "librdkafka", consumer, facility, "{text}"),
+        }
+        self.inner.log(level, facility, text);
+    }
+
+    /// The loop gets the same error, but not the reason, which names the address or the topic.
+    fn error(&self, error: KafkaError, reason: &str) {
+        warn!(consumer = self.consumer, %error, reason, "Kafka has reported an error");
+        self.inner.error(error, reason);
+    }
+
+    fn stats_raw(&self, statistics: &[u8]) {
+        self.inner.stats_raw(statistics);
+    }
+
+    fn generate_oauth_token(&self, config: Option<&str>) -> Result<OAuthToken, Box<dyn StdError>> {
+        self.inner.generate_oauth_token(config)
+    }
+}
+
+/// The callbacks of a rebalance cannot be passed on, because they take a consumer with their own type of context.
+impl<C: ConsumerContext> ConsumerContext for Logging<C> {
+    fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
+        self.inner.commit_callback(result, offsets);
+    }
+}
