@@ -1,7 +1,7 @@
 """The public methods in both styles. An adapter derives its consumers from these classes, and adds the SQL."""
 
 import inspect
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 
 from ._backpressure import MESSAGES_PER_WAIT, Backpressure
@@ -24,6 +24,7 @@ class AnyStyle(Processor[Handler]):
     def __post_init__(self) -> None:
         super().__post_init__()
         self._works: set[Workers] = set()
+        self._stall_checks: set[Callable[[], bool]] = set()  # one for each running kafka.consume() with `identify`
         works = self._works  # the function below must not keep the consumer alive
         self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
         size = FixedSize if self._is_bulk() else BatchSize
@@ -31,8 +32,8 @@ class AnyStyle(Processor[Handler]):
         self._workers_size = size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
 
     def is_alive(self) -> bool:
-        """Returns whether work() runs, and is not held up by handlers that outlive their lease. Any thread can call it."""
-        return any(it.is_alive() for it in self._works.copy())
+        """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
+        return any(it.is_alive() for it in self._works.copy()) and not any(it() for it in self._stall_checks.copy())
 
     def _takes_turns(self) -> bool:
         """One consumer's `concurrency` binds all of its pool, or the others would use up the spare connection (W42)."""

@@ -37,7 +37,7 @@ def consume(
 
     `identify` gets that message, and returns one with another id, context, type or position, as dataclasses.replace()
     does. If it raises Permanent, or a parser's error such as ValueError, the record becomes a dead letter. After any
-    other error, the record is repeated, and all others wait.
+    other error, the record is repeated, and all others wait. While one call outlives the lease, is_alive() is false.
 
     It runs until `stop` is set, by default at SIGTERM or Ctrl-C, and outlasts outages of Kafka and of the database. The
     running poll then finishes, within the consumer's shutdown_timeout. It raises a fatal error of Kafka or the workers.

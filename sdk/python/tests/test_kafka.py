@@ -140,6 +140,25 @@ def test_bad_content_is_a_dead_letter_and_other_errors_repeat(name: str, topic: 
     assert caplog.text.count("will be repeated") == 3 and "secret" not in caplog.text
 
 
+@mark.parametrize("blocks_event_loop", [False, True])
+def test_an_identify_that_hangs_is_reported(blocks_event_loop: bool, topic: Topic, caplog: LogCaptureFixture) -> None:
+    def hang(message: Message) -> Message:
+        until(lambda: f"identify for the record {topic.name}-0@0 has outlived the lease" in caplog.text)
+        probes.append(consumer.is_alive())
+        return message
+
+    async def scene() -> None:
+        await stack.until(ledger)
+        probes.append(consumer.is_alive())
+
+    probes: list[bool] = []
+    topic.send("a")
+    with started("asyncpg", size=2) as stack:
+        consumer = stack.consumer("billing", stack.book, lease=timedelta(seconds=1))
+        topic.consume_while(stack, consumer, scene, identify=hang if blocks_event_loop else lambda it: asyncio.to_thread(hang, it))
+    assert probes == [False, True]
+
+
 def test_a_header_that_confluent_kafka_cannot_read_stops_nothing(topic: Topic) -> None:
     for _ in range(20):  # so that the interpreter has optimized the code that reads them
         topic.send("a")
@@ -219,7 +238,7 @@ def test_settings_that_would_lose_messages_are_refused(setting: str, refused: li
                 consume(consumer, config, ["orders"])
         for it in accepted:
             with raises(ValueError, match="group.id must be set"):
-                consume(consumer, {setting: it}, ["orders"])
+                consume(consumer, {setting: it, "test.mock.num.brokers": 1}, ["orders"])
 
 
 def test_wrong_arguments_are_refused() -> None:
@@ -231,6 +250,8 @@ def test_wrong_arguments_are_refused() -> None:
             ((None, {}, ["orders"]), None, "consumer must be"),
             ((consumer, {}, "orders"), None, "a list of names"),
             ((consumer, {}, []), None, "must not be empty"),
+            ((consumer, {}, ["orders"]), None, "must name a broker"),
+            ((consumer, {"bootstrap.servers": None, "metadata.broker.list": " "}, ["orders"]), None, "must name a broker"),
             ((consumer, {}, ["orders"]), "id", "must be a function"),
             ((consumer, {}, ["orders"]), settled, "needs an AsyncConsumer"),
         ]:
@@ -258,7 +279,8 @@ def test_only_the_identity_of_the_result_counts() -> None:
         message.headers.clear()
         return Message(b"\xff", None, b"other", type="placed", position=3)
 
-    assert finish(identified(RECORD, identify, False)) == replace(RECORD, id=r"\xff", context=None, type="placed", position=3)
+    expected = replace(RECORD, id=r"\xff", context=None, type="placed", position=3)
+    assert finish(identified("billing", RECORD, identify, False)) == expected
     assert RECORD.headers
 
 
@@ -280,7 +302,8 @@ def fail(error: Exception, cause: Exception | None = None, context: Exception | 
 ])
 def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
     headers = {"kafka_record": "topic-0@0", "identity_error": kind}
-    assert finish(identified(RECORD, identify, False)) == Message(None, payload=b"{}", message_key=b"key", headers=headers)
+    expected = Message(None, payload=b"{}", message_key=b"key", headers=headers)
+    assert finish(identified("billing", RECORD, identify, False)) == expected
 
 
 @mark.parametrize(("identify", "kind"), [
@@ -295,4 +318,4 @@ def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
 ])
 def test_no_other_error_makes_a_dead_letter(identify: Any, kind: type[Exception]) -> None:
     with raises(kind):
-        finish(identified(RECORD, identify, False))
+        finish(identified("billing", RECORD, identify, False))

@@ -14,6 +14,8 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(advice, name=missing.name) from missing
 
 POLL_SECONDS = 0.1  # a stop waits this long for an empty poll
+# After the second, which comes with auto.offset.reset=error, librdkafka never fetches that partition again.
+FATAL = confluent_kafka.KafkaError._FATAL, confluent_kafka.KafkaError._AUTO_OFFSET_RESET
 
 log = logging.getLogger("sequential_inbox")
 
@@ -33,7 +35,7 @@ class Client:
         first = self.kafka.poll(POLL_SECONDS)
         events = [] if first is None else [first, *self.kafka.consume(size - 1, timeout=0)]
         for error in (error for it in events if (error := it.error()) is not None):
-            if error.code() == confluent_kafka.KafkaError._FATAL:
+            if error.code() in FATAL:
                 raise confluent_kafka.KafkaException(error)
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
         self.records = [it for it in events if it.error() is None]

@@ -1,10 +1,11 @@
 """Applies the application's `identify`, and tells bad content, which no repeat can cure, from its other errors."""
 
 import inspect
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import FrozenInstanceError, replace
 
-from .._errors import causes, decision, is_instance, sqlstate
+from .._errors import causes, decision, is_instance, kind_and_stack, sqlstate
 from .._handler import fresh
 from .._message import Message, Permanent
 from .._values import as_stored, envelope, wrong_type
@@ -40,8 +41,10 @@ OUTAGES = {
     "urllib3.exceptions.HTTPError",
 }
 
+log = logging.getLogger("sequential_inbox")
 
-async def identified(message: Message, identify: Identify, can_await: bool) -> Message:
+
+async def identified(consumer: str, message: Message, identify: Identify, can_await: bool) -> Message:
     """Raises if the record must be repeated."""
     try:
         result = identify(fresh(message))
@@ -52,8 +55,14 @@ async def identified(message: Message, identify: Identify, can_await: bool) -> M
     except Exception as error:
         if not is_bad_content(error):
             raise
+        log.warning("%s: identify has refused the record %s with %s\n%s", consumer, place(message), *kind_and_stack(error))
         return unidentified(message, error)
     raise wrong_type("the result of identify", "a Message", result)  # a bug must not dead-letter a whole topic
+
+
+def place(message: Message) -> str:
+    """Returns the topic, partition and offset."""
+    return str((message.headers or {})["kafka_record"])
 
 
 def unidentified(message: Message, error: Exception) -> Message:

@@ -18,8 +18,10 @@ from .._processor import requested_delay
 from .._signals import stop_for_work
 from .._styles import Event, Start, Style, Task, Threads, join
 from .._workers import TICK_SECONDS
+from .advice import advice_for
 from .client import Client
-from .identity import Identify, identified
+from .identity import Identify, identified, place
+from .watch import Watch
 
 T = TypeVar("T")
 
@@ -39,12 +41,14 @@ class Service:
         self.style: Style = consumer._style
         self.is_async = isinstance(consumer, Async)
         self.reader = WorkerState(consumer, can_be_cancelled=consumer.shutdown_timeout is not None, is_reader=True)
+        self.watch = Watch(consumer)
         self.stopping = self.style.event()
         self.errors: list[BaseException] = []
 
     async def run(self, given: Event | None) -> None:
         with (
             stop_for_work() if given is None else nullcontext(given) as stop,
+            self.watch.running() if self.identify else nullcontext(),
             Threads().workers(1) as self.start_in_thread,
             self.style.workers(2) as start,
         ):
@@ -116,19 +120,26 @@ class Service:
     async def deliver(self, messages: list[Message]) -> None:
         if self.identify:
             messages = [await self.identified(it, self.identify) for it in messages]
-        await self.repeat("the records", partial(self.style.call, self.consumer.process_batch, messages))
+        for it in messages:
+            if not it.id and "identity_error" not in (it.headers or {}):
+                log.warning("%s: the record %s has no id: check its header `id`, or identify", self.consumer.name, place(it))
+        await self.repeat("the records", partial(self.style.call, self.consumer.process_batch, messages), is_inbox_call=True)
 
     async def identified(self, message: Message, identify: Identify) -> Message:
-        subject = f"identify for the record {(message.headers or {})['kafka_record']}"
-        return await self.repeat(subject, partial(identified, message, identify, self.is_async))
+        async def attempt() -> Message:
+            return await self.watch.during(place(message), identified(self.consumer.name, message, identify, self.is_async))
 
-    async def repeat(self, subject: str, attempt: Callable[[], Awaitable[T]]) -> T:
+        return await self.repeat(f"identify for the record {place(message)}", attempt, is_inbox_call=False)
+
+    async def repeat(self, subject: str, attempt: Callable[[], Awaitable[T]], *, is_inbox_call: bool) -> T:
         """Raises Cancelled if the stop comes before a success."""
         while not self.reader.is_cancelled:
             try:
                 return await attempt()
             except Exception as error:
-                log.warning("%s: %s will be repeated after %s\n%s", self.consumer.name, subject, *kind_and_stack(error))
+                kind, stack = kind_and_stack(error)
+                advice = advice_for(kind) if is_inbox_call else ""
+                log.warning("%s: %s will be repeated after %s%s\n%s", self.consumer.name, subject, kind, advice, stack)
                 delay = requested_delay(error)
             self.style.close_connections()  # Django would keep one that has broken in `identify`
             await self.style.wait(self.stopping, delay.total_seconds() if delay else REPEAT_SECONDS)

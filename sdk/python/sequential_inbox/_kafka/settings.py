@@ -19,6 +19,7 @@ REFUSED = {
     "enable.auto.commit": ("false|f|0", NO_COMMITS),
     "auto.commit.interval.ms": (ZERO, NO_COMMITS),
 }
+BROKERS = "bootstrap.servers", "metadata.broker.list", "test.mock.num.brokers"  # without one, librdkafka would idle for ever
 
 
 def complete(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -28,4 +29,6 @@ def complete(config: Mapping[str, Any]) -> dict[str, Any]:
     for name, (pattern, reason) in REFUSED.items():
         if re.fullmatch(pattern, str(settings.get(name)), re.IGNORECASE | re.DOTALL):
             raise ValueError(f"remove the Kafka setting {name}: {reason}")
+    if not any(str(settings.get(it) or "").strip(" ,") for it in BROKERS):
+        raise ValueError("the Kafka setting bootstrap.servers must name a broker")
     return settings

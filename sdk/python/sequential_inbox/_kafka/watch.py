@@ -1,0 +1,61 @@
+"""Reports a call of `identify` that outlives the lease, and so holds up all partitions. It cancels nothing."""
+
+import logging
+import threading
+import time
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple, TypeVar
+
+from .._consumers import AnyStyle
+
+T = TypeVar("T")
+
+TICK_SECONDS = 1
+
+log = logging.getLogger("sequential_inbox")
+
+
+class Call(NamedTuple):
+    record: str
+    started_at: float
+
+
+class Watch:
+    def __init__(self, consumer: AnyStyle[Any]) -> None:
+        self.consumer = consumer
+        self.call: Call | None = None
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """It looks from a thread of its own, because `identify` may block the event loop."""
+        ended = threading.Event()
+        threading.Thread(target=self.report_until, args=[ended], name="sequential_inbox", daemon=True).start()
+        self.consumer._stall_checks.add(self.is_stalled)
+        try:
+            yield
+        finally:
+            self.consumer._stall_checks.remove(self.is_stalled)
+            ended.set()
+
+    async def during(self, record: str, identifying: Awaitable[T]) -> T:
+        self.call = Call(record, time.monotonic())
+        try:
+            return await identifying
+        finally:
+            self.call = None
+
+    def is_stalled(self) -> bool:
+        return self.overdue_call() is not None
+
+    def overdue_call(self) -> Call | None:
+        call = self.call  # another thread can replace it
+        return call if call and time.monotonic() - call.started_at >= self.consumer.lease.total_seconds() else None
+
+    def report_until(self, ended: threading.Event) -> None:
+        reported = None
+        while not ended.wait(TICK_SECONDS):
+            if (call := self.overdue_call()) and call is not reported:
+                reported = call
+                text = "%s: identify for the record %s has outlived the lease, and all records wait for it"
+                log.warning(text, self.consumer.name, call.record)
