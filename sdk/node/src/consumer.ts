@@ -27,6 +27,8 @@ interface Internals {
   readonly settings: Settings;
   /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
   cancelCalls(): void;
+  /** The loops whose `identify` has outlived the lease. */
+  readonly stalled: Set<object>;
 }
 
 /** What consume() needs beside the public methods. The package does not export it. */
@@ -34,7 +36,7 @@ export let internalsOf: (consumer: Consumer) => Internals;
 
 export class Consumer {
   static {
-    internalsOf = (consumer) => ({ settings: consumer.#settings, cancelCalls: () => consumer.#cancelCalls() });
+    internalsOf = (consumer) => ({ settings: consumer.#settings, cancelCalls: () => consumer.#cancelCalls(), stalled: consumer.#stalled });
   }
 
   readonly #database: Database;
@@ -45,6 +47,7 @@ export class Consumer {
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
+  readonly #stalled = new Set<object>();
   /** The workers' messages that are in an overridden process(). By `messageId`, because it may pass on a copy. */
   readonly #lent = new Map<string | undefined, Processor>();
 
@@ -124,11 +127,12 @@ export class Consumer {
   }
 
   /**
-   * For a liveness probe: true while work() runs, unless handlers that have outlived their lease block its workers.
+   * For a liveness probe: true while work() runs, unless handlers that have outlived their lease block its workers,
+   * or the `identify` of consume() has outlived it.
    * An outage of the database does not change it, because a restart would not help.
    */
   isAlive(): boolean {
-    return [...this.#workers].some((it) => it.isAlive);
+    return this.#stalled.size === 0 && [...this.#workers].some((it) => it.isAlive);
   }
 
   async #work(concurrency: number, stop: AbortSignal): Promise<void> {

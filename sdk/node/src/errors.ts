@@ -53,6 +53,13 @@ export function kindOf(error: unknown): string {
   return sqlstateOf(error) ?? (typeof name === "string" ? name : typeof error);
 }
 
+/** Returns the frames of an error's stack, each after a line break. The error's text comes before them, and can look like one. */
+export function framesOf(error: unknown): string {
+  const [stack, text] = [property(error, "stack"), property(error, "message")];
+  if (typeof stack !== "string" || typeof text !== "string" || !stack.includes(text)) return "";
+  return stack.slice(stack.indexOf(text) + text.length).match(/\n +at .*/g)?.join("") ?? "";
+}
+
 /** Names an error for telemetry. A subclass need not set its name, and that of pg's DatabaseError is "error". */
 export function classOf(error: unknown): string {
   if (!isError(error)) return "_OTHER";

@@ -11,6 +11,8 @@ export type KafkaOptions = ConsumerOptions<Buffer, Buffer, Buffer, Buffer> & {
   fallbackMode?: MessagesStreamFallbackModeValue;
 };
 
+export type CheckedOptions = KafkaOptions & { fallbackMode: MessagesStreamFallbackModeValue };
+
 const READ_COMMITTED = 1;
 const MIN_POLL_SIZE = 100;
 const NEEDS_BYTES = "the inbox stores a record's bytes, so parse them in the handler or in identify";
@@ -27,7 +29,7 @@ const FIXED: [option: string, value: unknown, reason: string][] = [
   ["registry", undefined, NEEDS_BYTES],
 ];
 
-export function checkedOptions(options: KafkaOptions): KafkaOptions & { fallbackMode: MessagesStreamFallbackModeValue } {
+export function checkedOptions(options: KafkaOptions): CheckedOptions {
   if (typeof options !== "object" || options === null) throw wrongType("the Kafka options", "an object", options);
   for (const [option, value, reason] of FIXED) {
     const given: unknown = Reflect.get(options, option);
@@ -36,6 +38,8 @@ export function checkedOptions(options: KafkaOptions): KafkaOptions & { fallback
   // The client takes an unknown fallbackMode for "latest", which skips records.
   const { fallbackMode = "earliest" } = options;
   if (!["earliest", "latest", "fail"].includes(fallbackMode)) throw new RangeError('fallbackMode must be "earliest", "latest" or "fail"');
+  // An empty variable that is split at its commas gives [""].
+  if (String(options.bootstrapBrokers ?? "").trim() === "") throw new RangeError("the Kafka option bootstrapBrokers must name a broker");
   // The client decodes a whole fetch at once, by default up to 50 MiB. After a rebalance, it waits for the running fetch.
   const { maxBytes = 2 ** 20, maxWaitTime = 500 } = options;
   // The request to leave can wait behind one to join, for as long as a rebalance takes.

@@ -5,44 +5,53 @@
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
 import { chainOf } from "./errors.js";
+import { assignerFor } from "./kafka-assigner.js";
+import { Internals, keyOf, onLostOffset, type Library, type Stream } from "./kafka-library.js";
+import { pollSize, type CheckedOptions } from "./kafka-options.js";
 import type { Polls } from "./kafka-polls.js";
+import { Topics } from "./kafka-topics.js";
 import { warn } from "./log.js";
 import type { Settings } from "./policy.js";
 import { onAbort, pause, unlessAborted } from "./signals.js";
 import { Bell, waitAtMost } from "./time.js";
-
-type Stream = Kafka.MessagesStream<Buffer, Buffer, Buffer, Buffer>;
-
-interface Subscription {
-  readonly topics: readonly string[];
-  readonly fallbackMode: Kafka.MessagesStreamFallbackModeValue;
-  readonly pollSize: number;
-}
 
 const REOPEN_MS = 1000;
 /** A join or a commit can wait for a whole rebalance. Without the commit, the records only come again as duplicates. */
 const WIND_DOWN_MS = 5000;
 
 export class Reader {
+  readonly #library: Library;
   readonly #kafka: Kafka.Consumer;
-  readonly #subscription: Subscription;
+  readonly #internals: Internals;
+  readonly #topics: Topics;
+  readonly #fallbackMode: Kafka.MessagesStreamFallbackModeValue;
   readonly #polls: Polls;
   readonly #settings: Settings;
   readonly #onFatal: (error: unknown) => void;
   /** For each partition, the offset behind the last record that the inbox has, until it is committed. */
-  readonly #delivered = new Map<string, Kafka.CommitOptionsPartition>();
+  #delivered = new Map<string, Kafka.CommitOptionsPartition>();
   /** Where each partition has first started. If it has no committed offset, a second "latest" would skip records. */
   readonly #starts = new Map<string, bigint>();
   readonly #readable = new Bell();
   #stream: Stream | undefined;
   /** Ends the current stream. */
   #interruption = new AbortController();
-  #partitionCount = 0;
   #upkeep: Promise<void> | undefined;
 
-  constructor(kafka: Kafka.Consumer, subscription: Subscription, polls: Polls, settings: Settings, onFatal: (error: unknown) => void) {
+  constructor(
+    library: Library,
+    { fallbackMode, ...options }: CheckedOptions,
+    topics: readonly string[],
+    polls: Polls,
+    settings: Settings,
+    onFatal: (error: unknown) => void,
+  ) {
+    this.#topics = new Topics(topics);
+    const kafka = new library.Consumer({ ...options, ...assignerFor(library, options, this.#topics) });
+    this.#library = library;
     this.#kafka = kafka;
-    this.#subscription = subscription;
+    this.#internals = new Internals(library, kafka);
+    this.#fallbackMode = fallbackMode;
     this.#polls = polls;
     this.#settings = settings;
     this.#onFatal = onFatal;
@@ -56,11 +65,18 @@ export class Reader {
     });
     // The client throws outside of any call if an assignment has a partition that its cached metadata lacks. One comes
     // with a join, or with the answer to a heartbeat.
-    for (const event of ["consumer:group:join", "consumer:heartbeat:start"] as const) kafka.on(event, () => kafka.clearMetadata());
+    for (const event of ["consumer:group:join", "consumer:heartbeat:start"] as const) kafka.on(event, () => this.#internals.forgetMetadata());
+    kafka.on("client:metadata", (metadata) => {
+      for (const [topic, partitionCount] of this.#topics.noteIds(metadata)) this.#startAnew(topic, partitionCount);
+    });
   }
 
   async run(stop: AbortSignal): Promise<void> {
     const unlisten = onAbort(stop, () => this.#interrupt());
+    const unsubscribe = onLostOffset(this.#library, this.#kafka, (topicId, partition) => {
+      const place = `${this.#topics.nameOf(topicId)}-${partition}`;
+      warn(this.#settings, `Kafka no longer has the offset of ${place}, so unread records may be lost`);
+    });
     while (!stop.aborted) {
       this.#interruption = new AbortController();
       const opened = this.#openStream().catch(this.#onError);
@@ -71,43 +87,55 @@ export class Reader {
       await pause(REOPEN_MS, stop);
     }
     unlisten();
+    unsubscribe();
     await this.#leave();
   }
 
   async #read(interrupted: AbortSignal): Promise<void> {
+    const size = pollSize(this.#settings);
     while (!interrupted.aborted) {
+      const delivered = this.#delivered; // #startAnew() may replace it during the poll
       const records: Kafka.Message[] = [];
-      for (let record; records.length < this.#subscription.pollSize && (record = this.#stream?.read()); ) records.push(record);
+      for (let record; records.length < size && (record = this.#stream?.read()); ) records.push(record);
       if (records.length === 0) await this.#readable.wait(Infinity);
       else if (await this.#polls.deliver(records, interrupted)) {
         for (const { topic, partition, offset, leaderEpoch } of records) {
-          this.#delivered.set(`${topic}:${partition}`, { topic, partition, offset: offset + 1n, leaderEpoch });
+          delivered.set(keyOf(topic, partition), { topic, partition, offset: offset + 1n, leaderEpoch });
         }
       }
     }
   }
 
   async #openStream(): Promise<void> {
-    const { topics, fallbackMode } = this.#subscription;
-    this.#partitionCount = await this.#countPartitions();
+    const [topics, fallbackMode] = [this.#topics.names, this.#fallbackMode];
+    this.#topics.noteDealt(await this.#kafka.metadata({ topics: [...topics] }));
     if (this.#interruption.signal.aborted) return;
-    this.#kafka.topics.clear(); // the client joins only for a new topic
+    this.#internals.forgetTopics();
     // After an await, the stream could have failed without a listener, which would end the process.
     return new Promise((resolve, reject) => {
       this.#kafka.consume({ topics: [...topics], mode: "committed", fallbackMode }, (error, stream) =>
         stream ? resolve(this.#adopt(stream)) : reject(error));
-      // A second reference keeps the topics subscribed after the stream has closed. Without it, the client could rejoin
-      // with no topics, and would end the process if the next stream opened during that join.
-      this.#kafka.topics.trackAll(...topics);
+      // Otherwise the client could rejoin with no topics, and would end the process if the next stream opened during that join.
+      this.#internals.keepTopics(topics);
     });
   }
 
   #adopt(stream: Stream): void {
     this.#stream = stream.on("error", this.#onError).on("readable", () => this.#readable.ring());
-    for (const [key, offset] of this.#starts) stream.offsetsToFetch.set(key, offset); // committed offsets replace these
-    stream.on("offsets", () => {
-      for (const [key, offset] of stream.offsetsToFetch) if (!this.#starts.has(key)) this.#starts.set(key, offset);
-    });
+    if (this.#fallbackMode === "latest") this.#internals.shareStarts(stream, this.#starts);
+  }
+
+  /**
+   * The client would read the new topic from its position in the old one, and we would commit offsets of the old one.
+   * Both would skip records. The other topics only get some duplicates.
+   */
+  #startAnew(topic: string, partitionCount: number): void {
+    warn(this.#settings, `the topic ${topic} was created again`);
+    this.#delivered = new Map();
+    for (let partition = partitionCount; this.#starts.delete(keyOf(topic, partition)); ) partition++; // the old one had more
+    for (let partition = 0; partition < partitionCount; partition++) this.#starts.set(keyOf(topic, partition), 0n);
+    this.#interrupt();
+    this.#stream?.destroy(); // its next fetch would throw outside of any call if the topic has fewer partitions now
   }
 
   /** A stream gives up its topics when it has closed, which must not happen after the next one has opened. */
@@ -117,16 +145,14 @@ export class Reader {
     if (stream && !stream.closed) await new Promise<void>((resolve) => stream.destroy().on("close", resolve));
   }
 
-  /** Never rejects. Leaves out what would set a partition back, or its new owner. */
+  /** Never rejects. */
   async #commit(): Promise<void> {
-    for (const [key, { topic, partition }] of this.#delivered) {
-      const isOurs = this.#kafka.assignments?.some((it) => it.topic === topic && it.partitions.includes(partition));
-      if (!isOurs) this.#delivered.delete(key);
-    }
-    // After a rebalance, the stream knows no committed offsets until it has fetched them again.
-    const due = [...this.#delivered].filter(([key, it]) => it.offset >= (this.#stream?.offsetsCommitted.get(key) ?? Infinity));
-    if (due.length === 0) return;
+    if (this.#dueOffsets().length === 0) return;
     try {
+      // A commit names its topics, so it would also succeed for one that was created again. This notices that first.
+      await this.#kafka.metadata({ topics: [...this.#topics.names], forceUpdate: true });
+      const due = this.#dueOffsets();
+      if (due.length === 0) return;
       await this.#kafka.commit({ offsets: due.map(([, it]) => it) });
       for (const [key, it] of due) if (this.#delivered.get(key) === it) this.#delivered.delete(key);
     } catch (error) {
@@ -134,27 +160,29 @@ export class Reader {
     }
   }
 
-  /** With the classic group protocol, only a rejoin of the group's leader assigns added partitions. */
-  async #rejoinIfGrown(): Promise<void> {
-    const count = await this.#countPartitions();
-    if (count <= this.#partitionCount || this.#interruption.signal.aborted) return;
-    this.#partitionCount = count;
-    await this.#kafka.joinGroup({});
+  /** Leaves out what would set a partition back, or its new owner. */
+  #dueOffsets(): [string, Kafka.CommitOptionsPartition][] {
+    for (const [key, { topic, partition }] of this.#delivered) if (!this.#internals.owns(topic, partition)) this.#delivered.delete(key);
+    const committed = this.#stream && this.#internals.committedOffsets(this.#stream);
+    return [...this.#delivered].filter(([key, it]) => it.offset >= (committed?.get(key) ?? Infinity));
   }
 
-  async #countPartitions(): Promise<number> {
-    const { topics } = await this.#kafka.metadata({ topics: [...this.#subscription.topics] });
-    return [...topics.values()].reduce((sum, it) => sum + it.partitionsCount, 0);
+  /** With the classic group protocol, only a rejoin of the group's leader assigns added partitions. */
+  async #rejoinIfGrown(): Promise<void> {
+    const metadata = await this.#kafka.metadata({ topics: this.#topics.dealt });
+    if (!this.#topics.haveGrown(metadata) || this.#interruption.signal.aborted) return;
+    this.#topics.noteDealt(metadata);
+    await this.#kafka.joinGroup({});
   }
 
   async #leave(): Promise<void> {
     // Without cached metadata, the client would close without leaving.
-    if (this.#kafka.memberId) await waitAtMost(WIND_DOWN_MS, this.#kafka.metadata({ topics: [] }).catch(() => {}));
+    if (this.#internals.isMember) await waitAtMost(WIND_DOWN_MS, this.#kafka.metadata({ topics: [] }).catch(() => {}));
     try {
       await this.#kafka.close(true);
     } catch (error) {
       warn(this.#settings, `cannot leave the Kafka group: ${textOf(error)}`);
-      this.#kafka.memberId = null; // the client keeps its connections open for as long as it is a member
+      this.#internals.forgetMembership();
       await this.#kafka.close(true);
     }
   }

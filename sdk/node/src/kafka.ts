@@ -2,7 +2,8 @@
 
 import { Consumer, internalsOf } from "./consumer.js";
 import { wrongType } from "./errors.js";
-import { checkedOptions, checkTopics, pollSize, type KafkaOptions } from "./kafka-options.js";
+import { loadLibrary } from "./kafka-library.js";
+import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka-options.js";
 import { Polls, type Identify } from "./kafka-polls.js";
 import { Reader } from "./kafka-reader.js";
 import { listenForSignals, onAbort } from "./signals.js";
@@ -33,9 +34,9 @@ export async function consume(
   if (!(consumer instanceof Consumer)) throw wrongType("the consumer", "a Consumer of sequential-inbox", consumer);
   if (identify !== undefined && typeof identify !== "function") throw wrongType("identify", "a function", identify);
   checkTopics(topics);
-  const { fallbackMode, ...clientOptions } = checkedOptions(options);
+  const checked = checkedOptions(options);
   const { settings } = internalsOf(consumer);
-  const kafka = new (await loadLibrary()).Consumer(clientOptions);
+  const library = await loadLibrary();
   const polls = new Polls(consumer, settings, identify);
 
   const stop = new AbortController();
@@ -44,6 +45,7 @@ export async function consume(
     errors.push(error);
     stop.abort();
   };
+  const reader = new Reader(library, checked, topics, polls, settings, fail);
   let timer: NodeJS.Timeout | undefined;
   onAbort(stop.signal, () => {
     if (settings.shutdownTimeoutMs !== undefined) timer = after(settings.shutdownTimeoutMs, () => polls.cancel());
@@ -52,18 +54,9 @@ export async function consume(
   const unlisten = onAbort(given.stop, () => stop.abort());
   if (given.stop.aborted) stop.abort();
 
-  const reader = new Reader(kafka, { topics, fallbackMode, pollSize: pollSize(settings) }, polls, settings, fail);
   await Promise.all([consumer.work(settings.concurrency, stop.signal).catch(fail), reader.run(stop.signal).catch(fail)]);
   clearTimeout(timer);
   unlisten();
   given.unlisten();
   if (errors.length > 0) throw errors[0];
-}
-
-async function loadLibrary(): Promise<typeof import("@platformatic/kafka", { with: { "resolution-mode": "import" } })> {
-  try {
-    return await import("@platformatic/kafka");
-  } catch (cause) {
-    throw new Error("cannot load the Kafka client, which needs Node 22.22: run `npm install @platformatic/kafka@2`", { cause });
-  }
 }

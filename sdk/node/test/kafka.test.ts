@@ -15,9 +15,10 @@ import { billing, book, column, ledger, memoryLogger, node, pool, until } from "
 
 // The package does not export these.
 const internal = createRequire(createRequire(import.meta.url).resolve("sequential-inbox"));
-const [{ Polls }, { pollSize }, { internalsOf }] = ["./kafka-polls.js", "./kafka-options.js", "./consumer.js"].map((it) => internal(it));
+const [{ Polls }, { pollSize }, { assignerFor }, { Topics }, { internalsOf }] =
+  ["kafka-polls", "kafka-options", "kafka-assigner", "kafka-topics", "consumer"].map((it) => internal(`./${it}.js`));
 
-const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: [] };
+const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: ["broker.invalid"] };
 const running = new AbortController().signal;
 
 const pollsOf = (consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } =>
@@ -39,6 +40,26 @@ test("settings that would lose records, or deliver wrong ones, are refused", asy
   }
 });
 
+test("the call needs a broker", async () => {
+  for (const bootstrapBrokers of [undefined, [], [""]]) {
+    const call = consume(billing(book), { ...options, bootstrapBrokers } as KafkaOptions, ["orders"], { signal: AbortSignal.abort() });
+    await assert.rejects(call, /bootstrapBrokers must name a broker/);
+  }
+});
+
+test("each partition goes to one member that reads its topic, in turns", () => {
+  const members = new Map(Object.entries({ x: { topics: ["a", "b", "c"] }, y: { topics: ["a", "b", "c", "d"] } }));
+  const topics = new Map(Object.entries({ a: 1, b: 1, c: 3, d: 2 }).map(([name, partitionsCount]) => [name, { partitionsCount }]));
+  const shares: { assignments: Map<string, { topic: string; partitions: number[] }> }[] =
+    assignerFor({}, options, new Topics(["a"])).partitionAssigner("x", members, new Set(["a", "b", "c"]), { topics });
+  const dealt = shares.map((it) => [...it.assignments.values()].map(({ topic, partitions }) => `${topic} ${partitions}`));
+  assert.deepEqual(dealt, [["a 0", "c 0,2"], ["b 0", "c 1", "d 0,1"]]);
+});
+
+test("an application's own assigner stays, and so does the broker's", () => {
+  for (const it of [{ partitionAssigner() {} }, { groupProtocol: "consumer" }]) assert.deepEqual(assignerFor({}, it), {});
+});
+
 test("without the Kafka client, the package loads, and consume() says what to install", async (t) => {
   const folder = await mkdtemp(join(tmpdir(), "no-kafka-"));
   t.after(() => rm(folder, { recursive: true }));
@@ -47,7 +68,7 @@ test("without the Kafka client, the package loads, and consume() says what to in
   const child = node("-e", `
     const load = require("node:module").createRequire(${JSON.stringify(join(folder, "main.js"))});
     const consumer = new (load("sequential-inbox").Consumer)(new (load("pg").Pool)(), "orders", async () => {});
-    load("sequential-inbox/kafka").consume(consumer, {}, ["orders"]).catch((error) => console.log(error.message));`);
+    load("sequential-inbox/kafka").consume(consumer, ${JSON.stringify(options)}, ["orders"]).catch((error) => console.log(error.message));`);
   assert.match(await text(child.stdout), /npm install @platformatic\/kafka@2/);
 });
 
@@ -91,6 +112,24 @@ test("bad content makes one dead letter, and the other records run", async () =>
   assert.deepEqual(await column("SELECT count(*)::int FROM inbox.inbox_dead_letters"), [badContent.length]);
   assert.equal((await ledger()).length, badContent.length);
   assert.doesNotMatch(logger.lines.join(), /secret/);
+  for (const [offset, [name]] of badContent.entries()) {
+    assert(logger.lines.some((it) => it.startsWith(`billing: identify has refused the record orders-3@${offset} with ${name}\n    at `)));
+  }
+});
+
+test("the log has the stack of identify, but no text that looks like one", async () => {
+  const logger = memoryLogger();
+  const polls = pollsOf(billing(book, { logger }), (message) => Promise.reject(new SyntaxError(String(message.payload))));
+  assert(await polls.deliver([record(0, "{\n    at secret\n    at secret", "m")], running));
+  assert.match(logger.lines.join(), /SyntaxError\n +at .*kafka\.test\.js/);
+  assert.doesNotMatch(logger.lines.join(), /secret/);
+});
+
+test("the log names a record for which identify finds no id", async () => {
+  const logger = memoryLogger();
+  const polls = pollsOf(billing(book, { logger }), (message) => ({ ...message, id: JSON.parse(String(message.payload)).typo }));
+  assert(await polls.deliver([record(0, "{}", "m")], running));
+  assert.match(logger.lines.join(), /the record orders-3@0 has no id: .*identify/);
 });
 
 test("any other error of identify repeats the record, and skips nothing", async (t) => {
@@ -110,7 +149,7 @@ test("any other error of identify repeats the record, and skips nothing", async 
     assert(await polls.deliver([record(index, "{}", `m${index}`)], running));
   }));
   assert.deepEqual((await ledger()).sort(), ["m0", "m1", "m2", "m3"]);
-  assert.equal(logger.lines.filter((it) => /the record orders-3@\d will be repeated after \w+$/.test(it)).length, 4);
+  assert.equal(logger.lines.filter((it) => /identify for the record orders-3@\d will be repeated after \w+$/m.test(it)).length, 4);
 });
 
 test("an identify without a result makes no dead letter", async () => {

@@ -1,0 +1,98 @@
+// Loads @platformatic/kafka. Only this file uses members that its manual leaves out, and it checks that they exist.
+
+import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
+
+export type Library = typeof Kafka;
+export type Stream = Kafka.MessagesStream<Buffer, Buffer, Buffer, Buffer>;
+
+const TESTED = { major: 2, minor: 15 };
+const TESTED_VERSION = `${TESTED.major}.${TESTED.minor}`;
+const INSTALL = `run \`npm install @platformatic/kafka@${TESTED_VERSION}\`, the version that we test`;
+
+export async function loadLibrary(): Promise<Library> {
+  const library = await import("@platformatic/kafka").catch((cause: unknown) => {
+    throw new Error(`cannot load the Kafka client, which needs Node 22.22: ${INSTALL}`, { cause });
+  });
+  const [major, minor = 0] = String(library.clientSoftwareVersion).split(".").map(Number);
+  if (major !== TESTED.major || minor < TESTED.minor) throw unfit(library, `is not ${TESTED_VERSION} or a later ${TESTED.major}.x`);
+  return library;
+}
+
+function unfit(library: Library, reason: string): Error {
+  return new Error(`@platformatic/kafka ${library.clientSoftwareVersion} ${reason}: ${INSTALL}`);
+}
+
+/** Offsets are by `keyOf`. */
+export class Internals {
+  readonly #kafka: Kafka.Consumer;
+
+  constructor(library: Library, kafka: Kafka.Consumer) {
+    const needed: [owner: unknown, members: string[]][] = [
+      [kafka, ["assignments", "clearMetadata", "memberId", "topics"]],
+      [kafka.topics, ["clear", "trackAll"]],
+      [library.MessagesStream?.prototype, ["offsetsCommitted", "offsetsToFetch"]],
+      [library, ["consumerFetchesChannel", "cooperativeStickyAssigner"]],
+    ];
+    const missing = needed.flatMap(([owner, members]) => members.filter((it) => !(it in Object(owner))));
+    if (missing.length > 0) throw unfit(library, `lacks ${missing.join(", ")}`);
+    this.#kafka = kafka;
+  }
+
+  get isMember(): boolean {
+    return Boolean(this.#kafka.memberId);
+  }
+
+  /** The client keeps its connections open for as long as it is a member. */
+  forgetMembership(): void {
+    this.#kafka.memberId = null;
+  }
+
+  forgetMetadata(): void {
+    this.#kafka.clearMetadata();
+  }
+
+  /** The next stream then joins the group, which the client does only for a new topic. */
+  forgetTopics(): void {
+    this.#kafka.topics.clear();
+  }
+
+  /** Adds a reference to each topic, so that it stays subscribed after its stream has closed. */
+  keepTopics(topics: readonly string[]): void {
+    this.#kafka.topics.trackAll(...topics);
+  }
+
+  owns(topic: string, partition: number): boolean {
+    return this.#kafka.assignments?.some((it) => it.topic === topic && it.partitions.includes(partition)) ?? false;
+  }
+
+  /** After a rebalance, the stream knows none until it has fetched them again. */
+  committedOffsets(stream: Stream): ReadonlyMap<string, bigint> {
+    return stream.offsetsCommitted;
+  }
+
+  /** Makes a new stream use these offsets where none is committed, and adds those at which it starts other partitions. */
+  shareStarts(stream: Stream, starts: Map<string, bigint>): void {
+    for (const [key, offset] of starts) stream.offsetsToFetch.set(key, offset);
+    stream.on("offsets", () => {
+      for (const [key, offset] of stream.offsetsToFetch) if (!starts.has(key)) starts.set(key, offset);
+    });
+  }
+}
+
+/** The client's name for a partition. */
+export const keyOf = (topic: string, partition: number): string => `${topic}:${partition}`;
+
+const OFFSET_OUT_OF_RANGE = 1;
+
+/** Reports each partition whose offset Kafka no longer has, at which the client is silent. Returns a function that ends that. */
+export function onLostOffset(library: Library, kafka: Kafka.Consumer, report: (topicId: string, partition: number) => void): () => void {
+  const listener = (failedFetch: unknown): void => {
+    const { client, error } = Object(failedFetch);
+    const answer: Partial<Kafka.fetchV17.FetchResponse> | undefined = client === kafka ? error?.response : undefined;
+    for (const { topicId, partitions } of answer?.responses ?? []) {
+      for (const it of partitions) if (it.errorCode === OFFSET_OUT_OF_RANGE) report(topicId, it.partitionIndex);
+    }
+  };
+  library.consumerFetchesChannel.error.subscribe(listener);
+  return () => library.consumerFetchesChannel.error.unsubscribe(listener);
+}
