@@ -97,6 +97,7 @@ chaos: private-install ## kill consumers, sessions, servers and brokers (DURATIO
 	@$(with_postgres) . scripts/lib/packages.sh && need pgbouncer rabbitmq
 	@$(with_postgres) $(chaos_test) $(DURATION:%=--duration=%)
 	@$(with_postgres) $(chaos_test) --stream=100000
+	@$(with_postgres) cargo test "$${other_crates[@]}" --test kafka -- three_brokers::
 	@RECOVERY_ROUNDS=3 scripts/examples.sh needs_cpu::
 
 valgrind: private-install ## run the SQL tests under valgrind

@@ -1,4 +1,4 @@
-//! A throwaway Kafka broker, and the Spring programs that read from it.
+//! Throwaway Kafka brokers, and the Spring programs that read from them.
 
 use std::{
     fs::{self, File},
@@ -20,43 +20,83 @@ pub const SMALL_JVM: [&str; 4] = [
     "-Xmx384m",
 ];
 
-/// The supervisor of a broker. Its arguments start a JVM, and each line of its input restarts the
-/// broker. When the owner ends in any way, the pipe is closed, and the supervisor cleans up.
+/// The supervisor of a broker. Its arguments start a JVM. One line of its input has a signal that stops the broker, and
+/// the next starts it again. When the owner ends in any way, the pipe is closed, and the supervisor cleans up.
 const SUPERVISOR: &str = r#"
 "$@" kafka.tools.StorageTool format --cluster-id dGhyb3dhd2F5LWJyb2tlcg --config server.properties
 while :; do
-    { "$@" kafka.Kafka server.properties & echo $! >pid; wait $! || [ $? = 143 ] || echo "$FAILED"; } &
-    read -r _ || break
-    kill "$(cat pid)" && rm pid
+    { "$@" kafka.Kafka server.properties & echo $! >pid; wait $!; [ -e stopping ] || echo "$FAILED"; } &
+    read -r signal || signal=KILL
+    until [ -s pid ]; do sleep 0.1; done
+    touch stopping
+    kill -s "$signal" "$(cat pid)"
     wait
+    rm pid stopping
+    echo "$STOPPED"
+    read -r _ || break
 done
-until [ -s pid ]; do sleep 0.1; done
-kill -KILL "$(cat pid)"
-wait
 rm -rf "$PWD"
 "#;
 
 const STARTED: &str = "Kafka Server started";
+const STOPPED: &str = "the broker has stopped";
 const FAILED: &str = "the broker has failed";
 
-/// A single Kafka node in KRaft mode, on the loopback interface. It is removed when this value is
-/// dropped.
+/// How a broker is stopped.
+#[derive(Debug, Clone, Copy)]
+pub enum Stop {
+    /// It first hands its partitions over.
+    Orderly,
+    /// The others notice that only after a timeout.
+    Kill,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Ports {
+    plain: u16,
+    oauth: u16,
+    controller: u16,
+}
+
+/// A Kafka node in KRaft mode, on the loopback interface. It is removed when this value is dropped.
 #[derive(Debug)]
 pub struct Kafka {
-    port: u16,
+    ports: Ports,
     log: PathBuf,
     supervisor: Child,
 }
 
 impl Kafka {
-    /// Starts a broker with these options for its JVM. Returns when it accepts connections.
+    /// Starts a single broker with these options for its JVM. Returns when it accepts connections.
     pub fn start(jvm_options: &[&str]) -> io::Result<Self> {
-        static FOLDER: Built = OnceLock::new();
-        let jars = built(&FOLDER, "setup/kafka.sh", &[])?.join("jars/*");
+        Ok(Self::start_cluster(jvm_options, 1)?.remove(0))
+    }
+
+    /// The same for several, each of which is also a controller.
+    pub fn start_cluster(jvm_options: &[&str], size: usize) -> io::Result<Vec<Self>> {
+        let jars = jars()?;
+        let mut taken = Vec::new();
+        while taken.len() < size {
+            let ports = free_ports()?;
+            if !ports.iter().any(|it| taken.as_flattened().contains(it)) {
+                taken.push(ports);
+            }
+        }
+        let all = Vec::from_iter(taken.into_iter().map(|[plain, oauth, controller]| Ports {
+            plain,
+            oauth,
+            controller,
+        }));
+        let nodes = (0..size).map(|node| Self::spawn(jvm_options, &jars, &all, node));
+        let nodes = nodes.collect::<io::Result<Vec<_>>>()?;
+        nodes.iter().try_for_each(|it| it.wait_for(STARTED, 0))?;
+        Ok(nodes)
+    }
+
+    fn spawn(jvm_options: &[&str], jars: &Path, all: &[Ports], node: usize) -> io::Result<Self> {
         let folder = tempfile::Builder::new().prefix("kafka-").tempdir()?;
-        let [port, controller, _] = free_ports()?;
         let settings = folder.path().join("server.properties");
-        fs::write(settings, properties(port, controller))?;
+        fs::write(settings, properties(all, node))?;
         let log = folder.path().join("broker.log");
         let output = File::create(&log)?;
         // In a session of its own, it gets a fair share of a busy machine, and Ctrl-C does not end it before it has cleaned up.
@@ -70,39 +110,61 @@ impl Kafka {
                 "-cp",
             ])
             .arg(jars)
-            .env("FAILED", FAILED)
+            .envs([("STOPPED", STOPPED), ("FAILED", FAILED)])
             .current_dir(folder.keep())
             .stdin(Stdio::piped())
             .stdout(output.try_clone()?)
             .stderr(output)
             .spawn()?;
-        let kafka = Self {
-            port,
+        Ok(Self {
+            ports: all[node],
             log,
             supervisor,
-        };
-        kafka.wait_for_start(0)?;
-        Ok(kafka)
+        })
     }
 
     /// Returns the value for `bootstrap.servers`. It never changes.
     pub fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.port)
+        format!("127.0.0.1:{}", self.ports.plain)
+    }
+
+    /// The same for SASL with OAUTHBEARER. The broker accepts any unsigned token that has not expired.
+    pub fn oauth_address(&self) -> String {
+        format!("127.0.0.1:{}", self.ports.oauth)
     }
 
     /// Stops the broker and starts it again. Returns when it accepts connections.
     pub fn restart(&self) -> io::Result<()> {
-        let starts = fs::read_to_string(&self.log)?.matches(STARTED).count();
-        let pipe = self.supervisor.stdin.as_ref();
-        writeln!(pipe.ok_or(io::ErrorKind::BrokenPipe)?)?;
-        self.wait_for_start(starts)
+        self.stop(Stop::Orderly)?;
+        self.start_again()
     }
 
-    fn wait_for_start(&self, earlier_starts: usize) -> io::Result<()> {
+    /// Returns when its process has ended.
+    pub fn stop(&self, how: Stop) -> io::Result<()> {
+        let signal = match how {
+            Stop::Orderly => "TERM",
+            Stop::Kill => "KILL",
+        };
+        self.command(signal, STOPPED)
+    }
+
+    /// Starts a stopped broker. Returns when it accepts connections.
+    pub fn start_again(&self) -> io::Result<()> {
+        self.command("start", STARTED)
+    }
+
+    fn command(&self, command: &str, answer: &str) -> io::Result<()> {
+        let earlier = fs::read_to_string(&self.log)?.matches(answer).count();
+        let pipe = self.supervisor.stdin.as_ref();
+        writeln!(pipe.ok_or(io::ErrorKind::BrokenPipe)?, "{command}")?;
+        self.wait_for(answer, earlier)
+    }
+
+    fn wait_for(&self, line: &str, earlier: usize) -> io::Result<()> {
         let deadline = Instant::now() + PATIENCE;
         loop {
             let log = fs::read_to_string(&self.log)?;
-            if log.matches(STARTED).count() > earlier_starts {
+            if log.matches(line).count() > earlier {
                 return Ok(());
             }
             if log.contains(FAILED) || Instant::now() > deadline {
@@ -121,28 +183,61 @@ impl Drop for Kafka {
     }
 }
 
-/// The long timeouts keep a busy machine from fencing the only broker.
-fn properties(port: u16, controller: u16) -> String {
+fn properties(all: &[Ports], node: usize) -> String {
+    let Ports {
+        plain,
+        oauth,
+        controller,
+    } = all[node];
+    let voters = all
+        .iter()
+        .enumerate()
+        .map(|(id, it)| format!("{id}@127.0.0.1:{}", it.controller));
+    let (voters, replicas) = (Vec::from_iter(voters).join(","), all.len());
+    // A busy machine must not fence the only broker. Several could not elect a controller with these ACLs.
+    let of_single = match replicas {
+        1 => {
+            "broker.session.timeout.ms=120000
+             authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+             allow.everyone.if.no.acl.found=true"
+        }
+        _ => "",
+    };
     format!(
         "process.roles=broker,controller
-         node.id=1
-         controller.quorum.voters=1@127.0.0.1:{controller}
+         node.id={node}
+         controller.quorum.voters={voters}
          controller.listener.names=CONTROLLER
-         listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}
+         listeners=PLAINTEXT://127.0.0.1:{plain},OAUTH://127.0.0.1:{oauth},CONTROLLER://127.0.0.1:{controller}
+         listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OAUTH:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT
+         listener.name.oauth.sasl.enabled.mechanisms=OAUTHBEARER
+         listener.name.oauth.oauthbearer.sasl.jaas.config=\
+             org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required unsecuredLoginStringClaim_sub=broker;
          log.dirs=data
-         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
-         allow.everyone.if.no.acl.found=true
          auto.create.topics.enable=false
-         offsets.topic.replication.factor=1
+         offsets.topic.replication.factor={replicas}
          offsets.topic.num.partitions=1
-         transaction.state.log.replication.factor=1
+         transaction.state.log.replication.factor={replicas}
          transaction.state.log.min.isr=1
          transaction.state.log.num.partitions=1
          group.initial.rebalance.delay.ms=0
          log.cleaner.dedupe.buffer.size=2097152
-         broker.session.timeout.ms=120000
+         {of_single}
          initial.broker.registration.timeout.ms=300000"
     )
+}
+
+fn jars() -> io::Result<PathBuf> {
+    static FOLDER: Built = OnceLock::new();
+    Ok(built(&FOLDER, "setup/kafka.sh", &[])?.join("jars/*"))
+}
+
+/// Returns the command that Kafka's `kafka-consumer-groups.sh` runs.
+pub fn consumer_groups_tool() -> io::Result<Command> {
+    let mut command = Command::new("java");
+    command.args(SMALL_JVM).arg("-cp").arg(jars()?);
+    command.arg("org.apache.kafka.tools.consumer.group.ConsumerGroupCommand");
+    Ok(command)
 }
 
 /// A version of Spring Boot. Each has a class path with the starter, JPA, Spring Kafka and the

@@ -2,6 +2,8 @@
 
 import json
 import os
+import threading
+import time
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -16,14 +18,27 @@ def identify(message: Message) -> Message:
     event = json.loads(message.payload)
     if "schema" in event:
         Path(event["schema"]).read_bytes()
-    return replace(message, id=event["id"], context=event["order"])
+    return replace(message, id=event[os.environ.get("ID_FIELD", "id")], context=event["order"])
 
 
 def reserve(db: Connection, message: Message) -> None:
     db.execute("INSERT INTO reservation (sku, message_id, order_id) VALUES (1, %s, %s)", [message.id, message.context])
 
 
-config = {"bootstrap.servers": os.environ["BROKERS"], "group.id": os.environ["GROUP"], **json.loads(os.environ["KAFKA_OPTIONS"])}
+def print_liveness() -> None:
+    was_alive = False
+    while True:
+        if orders.is_alive() != was_alive:
+            was_alive = not was_alive
+            os.write(1, b"probe: up\n" if was_alive else b"probe: down\n")  # a daemon must not hold the lock of sys.stdout
+        time.sleep(0.1)
+
+
+config = {"group.id": os.environ["GROUP"], **json.loads(os.environ["KAFKA_OPTIONS"])}
+if "metadata.broker.list" not in config:
+    config["bootstrap.servers"] = os.environ["BROKERS"]
+lease = timedelta(seconds=int(os.environ.get("LEASE_SECONDS", "30")))
 with ConnectionPool(os.environ["DATABASE_URL"], max_size=9, open=True) as pool:
-    orders = Consumer(pool, "orders", reserve, concurrency=4, shutdown_timeout=timedelta(seconds=1))
+    orders = Consumer(pool, "orders", reserve, concurrency=4, lease=lease, shutdown_timeout=timedelta(seconds=1))
+    threading.Thread(target=print_liveness, daemon=True).start()
     consume(orders, config, os.environ["TOPIC"].split(","), identify=identify)

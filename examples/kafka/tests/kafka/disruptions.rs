@@ -89,10 +89,7 @@ fn refuses_unsafe_settings(world: &mut World, language: Language) {
     };
     for (name, value, reason) in refused {
         world.settings.options = Some(json!({*name: value}));
-        world.start_instance();
-        let mut instance = world.instances.remove(0);
-        assert!(!instance.wait().success());
-        let log = instance.log();
+        let log = world.log_of_failed_run();
         assert!(log.contains(name) && log.contains(reason));
     }
 }

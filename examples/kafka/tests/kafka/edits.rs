@@ -43,7 +43,7 @@ fn follow(language: Language) {
 }
 
 /// The Kafka key only spreads the events over the partitions.
-fn send(topic: &mut Topic, name: &str, count: usize) {
+pub fn send(topic: &mut Topic, name: &str, count: usize) {
     for number in 0..count {
         let event = json!({"id": format!("{name}-{number}"), "order": name, "sku": 1});
         topic.send(Some(&number.to_be_bytes()), None, Some(&event.to_string()));
@@ -51,10 +51,16 @@ fn send(topic: &mut Topic, name: &str, count: usize) {
     topic.flush();
 }
 
-fn effects(world: &mut World, order: &str) -> i64 {
+pub fn effects(world: &mut World, order: &str) -> i64 {
     world.value(&format!(
         "SELECT count(*) FROM reservation WHERE order_id = '{order}' AND message_id ^@ '{order}-'"
     ))
+}
+
+pub fn wait_for_effects(world: &mut World, order: &str, count: i64) {
+    world.wait(&format!("{count} effects of {order}"), |world| {
+        (effects(world, order) == count).then_some(())
+    });
 }
 
 /// The second and third `send` have the same ids as the first.
@@ -98,9 +104,8 @@ fn waits_for_a_schema_registry(world: &mut World) {
 fn commits_the_offsets_of_both_topics(world: &mut World, second: &mut Topic) {
     send(&mut world.topic, "first", 100);
     send(second, "second", 100);
-    world.wait("the effects of both topics", |world| {
-        (effects(world, "first") + effects(world, "second") == 200).then_some(())
-    });
+    wait_for_effects(world, "first", 100);
+    wait_for_effects(world, "second", 100);
     assert!(world.instances.remove(0).stop().success());
     assert!(world.topic.is_acknowledged() && second.is_acknowledged());
 }

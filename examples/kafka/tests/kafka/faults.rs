@@ -70,15 +70,20 @@ pub fn read_only_until(world: &mut World, line: &str, times: usize) {
 
 /// Sends messages to a read-only database. As in a failover, the sessions that begin meanwhile stay read-only.
 pub fn while_read_only(world: &mut World, meanwhile: impl FnOnce(&mut World)) {
-    let alter = format!(
-        "ALTER DATABASE {} SET default_transaction_read_only",
-        world.database.name()
-    );
-    world.execute(&format!("{alter} = on"));
-    world.end_sessions("instance%");
+    set_read_only(world, true);
     world.send(WAVE);
     meanwhile(world);
-    world.execute(&format!("{alter} = off"));
+    set_read_only(world, false);
+}
+
+pub fn set_read_only(world: &mut World, is_read_only: bool) {
+    let name = world.database.name();
+    world.execute(&format!(
+        "ALTER DATABASE {name} SET default_transaction_read_only = {is_read_only}"
+    ));
+    if is_read_only {
+        world.end_sessions("instance%");
+    }
 }
 
 /// Freezes an instance in its handler until the group has expelled it, and returns its index.

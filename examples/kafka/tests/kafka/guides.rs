@@ -150,6 +150,7 @@ fn follow(language: Language) {
     leaves_records_to_its_successor(world, Signal::SIGINT);
     catches_up_concurrently(world);
     dead_letters_bad_records(world);
+    world.wait_for_log("has no id", 2);
     has_a_worker_for_each_context(world);
     stops_gracefully(world);
 }

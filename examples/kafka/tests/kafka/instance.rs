@@ -28,6 +28,10 @@ pub enum Example {
     Edited(Language),
     /// The hand-written loop that the page printed in 0.13.0.
     Released(Language),
+    /// The service that the page printed in 0.14.0.
+    Frozen(Language),
+    /// The same, with the package of the last release instead of today's.
+    LastRelease(Language),
     /// The program of `docs/sequences.md`.
     Conditions,
     Spring,
@@ -47,6 +51,7 @@ pub const GUIDES: &str = env!("OUT_DIR");
 
 const EDITED: &str = "tests/edited";
 const RELEASED: &str = "../../tests/programs/0.13.0/kafka";
+const FROZEN: &str = "../../tests/programs/0.14.0/kafka";
 
 /// How an instance connects. The group is named after the database.
 pub struct Settings {
@@ -57,6 +62,8 @@ pub struct Settings {
     pub topics: String,
     /// Replaces the tests' own `KAFKA_OPTIONS`, apart from the client id.
     pub options: Option<Value>,
+    /// For the services in `../edited`.
+    pub variables: Vec<(&'static str, String)>,
 }
 
 /// The group notices a dead member after the shortest time that a broker allows.
@@ -76,23 +83,47 @@ fn listener_threads() -> usize {
 
 /// The interpreter that has the Python package.
 pub static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
-    let mut script = Command::new("../../scripts/sdk/python.sh");
-    assert!(script.arg("build").status().unwrap().success());
+    run(Command::new("../../scripts/sdk/python.sh").arg("build"));
     in_target("examples/python/bin/python")
 });
 
 /// A folder with the services of `docs/node.md`, in which Node finds the libraries of the examples.
 static NODE_SERVICES: LazyLock<PathBuf> = LazyLock::new(|| {
-    let mut script = Command::new("../../scripts/sdk/node.sh");
-    assert!(script.arg("build").status().unwrap().success());
+    run(Command::new("../../scripts/sdk/node.sh").arg("build"));
     let folder = in_target("examples/typescript/kafka-tests");
     fs::create_dir_all(&folder).unwrap();
     let mut copy = Command::new("cp");
     copy.args(["-r", EDITED, RELEASED]);
     copy.args(["node", "node-bulk"].map(|it| format!("{GUIDES}/{it}")));
-    assert!(copy.arg(&folder).status().unwrap().success());
+    run(copy.arg(&folder));
+    run(Command::new("cp")
+        .args(["-rT", FROZEN])
+        .arg(folder.join("frozen")));
     folder
 });
+
+/// A folder with the frozen service, in which Node finds the package of the last release first.
+static LAST_NODE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let folder = NODE_SERVICES.join("last-release");
+    let package = folder.join("node_modules/sequential-inbox");
+    fs::create_dir_all(&package).unwrap();
+    run(Command::new("cp").args(["-rT", FROZEN]).arg(&folder));
+    let mut unpack = Command::new("tar");
+    unpack.args(["--extract", "--strip-components=1", "--file"]);
+    run(unpack.arg(last_release("node")).current_dir(package));
+    folder
+});
+
+fn last_release(language: &str) -> PathBuf {
+    let mut script = Command::new("../../scripts/setup/last-release.sh");
+    let output = script.arg(language).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim_end().into()
+}
+
+fn run(command: &mut Command) {
+    assert!(command.status().unwrap().success(), "{command:?}");
+}
 
 fn in_target(path: &str) -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name(path)
@@ -142,7 +173,12 @@ impl Example {
     /// Returns `None` for Spring.
     fn language(self) -> Option<Language> {
         match self {
-            Self::Guide(it) | Self::Bulk(it) | Self::Edited(it) | Self::Released(it) => Some(it),
+            Self::Guide(it)
+            | Self::Bulk(it)
+            | Self::Edited(it)
+            | Self::Released(it)
+            | Self::Frozen(it)
+            | Self::LastRelease(it) => Some(it),
             Self::Conditions => Some(Language::Rust),
             Self::Spring | Self::Mixed(..) => None,
         }
@@ -167,15 +203,20 @@ impl Example {
             Self::Bulk(Rust) => rust(env!("CARGO_BIN_EXE_bulk-service-of-the-guide")),
             Self::Edited(Rust) => rust(env!("CARGO_BIN_EXE_edited-service")),
             Self::Released(Rust) => rust(env!("CARGO_BIN_EXE_service-of-0-13-0")),
+            Self::Frozen(Rust) => rust(env!("CARGO_BIN_EXE_service-of-0-14-0")),
+            Self::LastRelease(Rust) => vec![last_release("rust")],
             Self::Conditions => rust(env!("CARGO_BIN_EXE_service-with-conditions")),
             Self::Guide(Python) => python(&format!("{GUIDES}/python")),
             Self::Bulk(Python) => python(&format!("{GUIDES}/python-bulk")),
             Self::Edited(Python) => python(EDITED),
             Self::Released(Python) => python(RELEASED),
+            Self::Frozen(Python) | Self::LastRelease(Python) => python(FROZEN),
             Self::Guide(Node) => node("node"),
             Self::Bulk(Node) => node("node-bulk"),
             Self::Edited(Node) => node("edited"),
             Self::Released(Node) => node("kafka"),
+            Self::Frozen(Node) => node("frozen"),
+            Self::LastRelease(Node) => vec!["node".into(), LAST_NODE.join("service.mjs")],
             Self::Spring | Self::Mixed(..) => unreachable!(),
         };
         let mut command = Command::new("setpriv");
@@ -183,6 +224,9 @@ impl Example {
         command
             .env("PATH", path)
             .env("PYTHONDONTWRITEBYTECODE", "1");
+        if self == Self::LastRelease(Python) {
+            command.env("PYTHONPATH", last_release("python"));
+        }
         command
     }
 
@@ -208,6 +252,7 @@ impl Example {
             database,
             topics,
             options,
+            variables,
         } = settings;
         let mut command;
         match self.language() {
@@ -236,7 +281,7 @@ impl Example {
                     .arg("--logging.level.root=warn");
             }
         }
-        command.env("TOPIC", topics);
+        command.env("TOPIC", topics).envs(variables.iter().cloned());
         command
     }
 }

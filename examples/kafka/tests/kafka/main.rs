@@ -9,11 +9,18 @@ mod disruptions;
 mod edits;
 mod faults;
 mod guides;
+mod identify;
 mod inputs;
 mod instance;
+mod mistakes;
 mod mix;
+#[cfg(feature = "oauth")]
+mod oauth;
+mod offsets;
 mod report;
 mod rollout;
+mod subscriptions;
+mod three_brokers;
 mod topic;
 mod world;
 

@@ -1,4 +1,4 @@
-//! A rolling deployment from the hand-written loop of 0.13.0 to the call. Both must read a record alike.
+//! Rolling deployments, from the hand-written loop of 0.13.0 and from the last release. All must read a record alike.
 
 use crate::{
     CLUSTER, ITEM,
@@ -24,26 +24,69 @@ fn node() {
     roll_out(Language::Node);
 }
 
+/// These build the old packages, which `scripts/test.sh` cannot do in a clone without history.
+mod git_history {
+    use super::*;
+
+    #[test]
+    fn python() {
+        roll_out_and_back(Language::Python);
+    }
+
+    #[test]
+    fn node() {
+        roll_out_and_back(Language::Node);
+    }
+
+    /// As in Python, librdkafka deals the partitions, and the old crate takes long to compile.
+    mod repeats {
+        use super::*;
+
+        #[test]
+        fn rust() {
+            roll_out_and_back(Language::Rust);
+        }
+    }
+}
+
 fn roll_out(language: Language) {
+    deploy(Example::Released(language), &[Example::Frozen(language)]);
+}
+
+/// The member that has been in the group the longest is its leader, so each package is that once.
+fn roll_out_and_back(language: Language) {
+    let old = Example::LastRelease(language);
+    deploy(old, &[Example::Frozen(language), old]);
+}
+
+fn deploy(first: Example, successors: &[Example]) {
     let _servers = share_servers();
-    let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Released(language), 1);
-    send_up_to(world, 1);
+    let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), first, 1);
+    let mut last = 0;
+    let mut send_next = |world: &mut World| {
+        last += 1;
+        send_up_to(world, last);
+    };
+    send_next(world);
     world.settle();
-    world.example = Example::Guide(language);
-    world.start_instance();
-    send_up_to(world, 2);
-    world.wait_for_group();
-    send_up_to(world, 3);
-    world.settle();
-    send_up_to(world, 4);
-    assert!(world.instances.remove(0).stop().success());
-    send_up_to(world, 5);
-    world.settle();
+    for &successor in successors {
+        world.example = successor;
+        world.start_instance();
+        send_next(world);
+        world.wait_for_group();
+        send_next(world);
+        world.settle();
+        send_next(world);
+        assert!(world.instances.remove(0).stop().success());
+        send_next(world);
+        world.settle();
+    }
 
     let effects: Vec<String> = world.value(
         r#"SELECT ARRAY(SELECT order_id || ' ' || message_id FROM reservation ORDER BY order_id COLLATE "C", number)"#,
     );
-    let of_order = |it| (1..=5).map(move |place| format!(r"\xff{it:02x} \xfe{it:02x}{place:02x}"));
+    let of_order =
+        |it| (1..=last).map(move |place| format!(r"\xff{it:02x} \xfe{it:02x}{place:02x}"));
     assert_eq!(effects, Vec::from_iter((0..ORDERS).flat_map(of_order)));
 }
 

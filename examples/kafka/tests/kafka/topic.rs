@@ -35,6 +35,7 @@ pub enum End {
 }
 
 pub struct Topic {
+    brokers: String,
     name: String,
     group: String,
     producer: ThreadedProducer<DefaultProducerContext>,
@@ -43,15 +44,15 @@ pub struct Topic {
     records: i64,
 }
 
-fn settings() -> ClientConfig {
+fn settings(brokers: &str) -> ClientConfig {
     let mut settings = ClientConfig::new();
-    settings.set("bootstrap.servers", BROKER.address());
+    settings.set("bootstrap.servers", brokers);
     settings
 }
 
-fn producer(codec: &str) -> ThreadedProducer<DefaultProducerContext> {
+fn producer(brokers: &str, codec: &str) -> ThreadedProducer<DefaultProducerContext> {
     // With one request at a time, a retry cannot change the order.
-    let mut settings = settings();
+    let mut settings = settings(brokers);
     settings
         .set("enable.idempotence", "true")
         .set("max.in.flight", "1");
@@ -59,9 +60,10 @@ fn producer(codec: &str) -> ThreadedProducer<DefaultProducerContext> {
 }
 
 fn administer<T>(
+    brokers: &str,
     request: impl AsyncFnOnce(&AdminClient<DefaultClientContext>, &AdminOptions) -> KafkaResult<T>,
 ) -> T {
-    let admin = settings().create().unwrap();
+    let admin = settings(brokers).create().unwrap();
     let options = AdminOptions::new()
         .request_timeout(Some(PATIENCE))
         .operation_timeout(Some(PATIENCE));
@@ -74,32 +76,65 @@ fn administer<T>(
 
 impl Topic {
     pub fn create(name: &str, group: &str) -> Self {
-        let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(1));
-        let created =
-            administer(async |admin, options| admin.create_topics([&topic], options).await);
+        Self::create_on(&BROKER.address(), name, group)
+    }
+
+    /// Each of the brokers has a replica.
+    pub fn create_on(brokers: &str, name: &str, group: &str) -> Self {
+        let replicas = brokers.split(',').count().try_into().unwrap();
+        let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(replicas));
+        let created = administer(brokers, async |admin, options| {
+            admin.create_topics([&topic], options).await
+        });
         assert_eq!(created, [Ok(name.to_owned())]);
         Self {
+            brokers: brokers.to_owned(),
             name: name.to_owned(),
             group: group.to_owned(),
-            producer: producer("none"),
-            observer: settings().set("group.id", group).create().unwrap(),
+            producer: producer(brokers, "none"),
+            observer: settings(brokers).set("group.id", group).create().unwrap(),
             records: 0,
         }
     }
 
+    /// Deletes the topic, and with it the group's offsets, and creates an empty one of the same name.
+    pub fn create_again(&mut self) {
+        self.flush();
+        let deleted = administer(&self.brokers, async |admin, options| {
+            admin.delete_topics(&[&self.name], options).await
+        });
+        assert_eq!(deleted, [Ok(self.name.clone())]);
+        *self = Self::create_on(&self.brokers, &self.name, &self.group);
+        wait_for("an empty topic without offsets", || {
+            let is_empty = (0..PARTITIONS).all(|it| self.end_of(it) == Ok(0));
+            (is_empty && self.is_acknowledged()).then_some(())
+        });
+    }
+
+    /// Returns whether all replicas of all topics are in sync.
+    pub fn is_cluster_in_sync(&self) -> bool {
+        self.observer.fetch_metadata(None, MOMENT).is_ok_and(|all| {
+            let mut partitions = all.topics().iter().flat_map(|it| it.partitions());
+            partitions.all(|it| it.isr().len() == self.brokers.split(',').count())
+        })
+    }
+
     pub fn compress_with(&mut self, codec: &str) {
         self.flush();
-        self.producer = producer(codec);
+        self.producer = producer(&self.brokers, codec);
     }
 
     /// Makes the broker compress all later records.
     pub fn recompress_with(&self, codec: &str) {
         let topic = ResourceSpecifier::Topic(&self.name);
         let change = AlterConfig::new(topic).set("compression.type", codec);
-        administer(async |admin, options| admin.alter_configs([&change], options).await);
+        administer(&self.brokers, async |admin, options| {
+            admin.alter_configs([&change], options).await
+        });
         wait_for("the topic's new setting", || {
-            let found =
-                administer(async |admin, options| admin.describe_configs([&topic], options).await);
+            let found = administer(&self.brokers, async |admin, options| {
+                admin.describe_configs([&topic], options).await
+            });
             let setting = found[0].as_ref().ok()?.get("compression.type")?;
             (setting.value.as_deref() == Some(codec)).then_some(())
         });
@@ -108,7 +143,9 @@ impl Topic {
     /// `send` then uses the new partitions too, but `is_acknowledged` does not know them.
     pub fn double_partitions(&mut self) {
         let change = NewPartitions::new(&self.name, 2 * PARTITIONS as usize);
-        administer(async |admin, options| admin.create_partitions([&change], options).await);
+        administer(&self.brokers, async |admin, options| {
+            admin.create_partitions([&change], options).await
+        });
         wait_for("the new partitions", || {
             let metadata = self
                 .producer
@@ -131,7 +168,9 @@ impl Topic {
         self.flush();
         let mut ends = self.partitions();
         ends.set_all_offsets(Offset::End).unwrap();
-        let starts = administer(async |admin, options| admin.delete_records(&ends, options).await);
+        let starts = administer(&self.brokers, async |admin, options| {
+            admin.delete_records(&ends, options).await
+        });
         starts.elements().iter().for_each(|it| it.error().unwrap());
     }
 
@@ -143,7 +182,7 @@ impl Topic {
         plan: &[(&str, End)],
     ) {
         self.flush();
-        let transactional = settings()
+        let transactional = settings(&self.brokers)
             .set("transactional.id", &self.name)
             .set("transaction.timeout.ms", PATIENCE.as_millis().to_string())
             .create();

@@ -73,6 +73,16 @@ impl World {
         example: Example,
         instances: usize,
     ) -> Self {
+        Self::on(&BROKER.address(), cluster, edition, example, instances)
+    }
+
+    pub fn on(
+        brokers: &str,
+        cluster: &Cluster,
+        edition: Option<&str>,
+        example: Example,
+        instances: usize,
+    ) -> Self {
         let database = Database::bare_on(cluster);
         if let Some(install) = edition {
             database.execute(install);
@@ -81,10 +91,10 @@ impl World {
         let mut world = Self {
             example,
             instances: Vec::new(),
-            topic: Topic::create(database.name(), database.name()),
+            topic: Topic::create_on(brokers, database.name(), database.name()),
             observer: database.observer(),
             settings: Settings {
-                brokers: BROKER.address(),
+                brokers: brokers.to_owned(),
                 url: format!(
                     "postgresql://127.0.0.1:{}/{}?user=postgres",
                     cluster.port(),
@@ -93,6 +103,7 @@ impl World {
                 database: database.name().to_owned(),
                 topics: database.name().to_owned(),
                 options: None,
+                variables: Vec::new(),
             },
             database,
             logs: Vec::new(),
@@ -115,6 +126,14 @@ impl World {
         let instance = Instance::start(self.example, name.clone(), &self.settings);
         self.logs.push((name, instance.open_log()));
         self.instances.push(instance);
+    }
+
+    /// Starts an instance, which must end with an error.
+    pub fn log_of_failed_run(&mut self) -> String {
+        self.start_instance();
+        let mut instance = self.instances.pop().unwrap();
+        assert!(!instance.wait().success());
+        instance.log()
     }
 
     pub fn execute(&mut self, sql: &str) {

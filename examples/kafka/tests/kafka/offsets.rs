@@ -1,0 +1,124 @@
+//! Offsets that Kafka no longer has: after the topic's retention, and in a topic that was created again.
+
+use inbox_test_support::inbox::Session;
+use nix::sys::signal::Signal;
+
+use crate::{
+    CLUSTER, ITEM,
+    instance::{Example, Language},
+    share_servers,
+    world::{INBOX_SQL, World},
+};
+
+#[test]
+fn rust() {
+    follow(Language::Rust);
+}
+
+#[test]
+fn python() {
+    follow(Language::Python);
+}
+
+#[test]
+fn node() {
+    follow(Language::Node);
+}
+
+#[test]
+fn node_reads_all_of_a_topic_that_was_created_again() {
+    let _servers = share_servers();
+    let world = &mut with_committed_offsets(Language::Node);
+    for fallback in ["earliest", "latest"] {
+        set_fallback(world, Language::Node, fallback);
+        world.start_instance();
+        create_again_during_a_poll(world);
+        assert!(world.instances.remove(0).stop().success());
+    }
+}
+
+fn follow(language: Language) {
+    let _servers = share_servers();
+    let world = &mut with_committed_offsets(language);
+    for order in 0..world.orders {
+        let key = format!("order-{order}");
+        world.topic.send(Some(key.as_bytes()), Some("lost"), ITEM);
+    }
+    world.topic.delete_records();
+    world.send(60);
+    ends_if_it_may_not_skip(world, language);
+    names_the_partitions_that_it_skips_in(world, language);
+
+    // This is what `docs/brokers.md` asks for.
+    assert!(world.instances.remove(0).stop().success());
+    world.topic.create_again();
+    world.send(240);
+    world.start_instance();
+    world.verify();
+}
+
+/// No instance runs afterwards.
+fn with_committed_offsets(language: Language) -> World {
+    let mut world = World::with(&CLUSTER, Some(INBOX_SQL), Example::Guide(language), 0);
+    world.send(60);
+    world.start_instance();
+    world.verify();
+    assert!(
+        !world.instances[0]
+            .log()
+            .contains(&warning(&world, language))
+    );
+    assert!(world.instances.remove(0).stop().success());
+    world
+}
+
+fn set_fallback(world: &mut World, language: Language, fallback: &str) {
+    let mut options = language.hasty_options();
+    let name = match language {
+        Language::Node => "fallbackMode",
+        _ => "auto.offset.reset",
+    };
+    options[name] = fallback.into();
+    world.settings.options = Some(options);
+}
+
+fn ends_if_it_may_not_skip(world: &mut World, language: Language) {
+    let (fallback, error) = match language {
+        Language::Rust => ("error", "AutoOffsetReset"),
+        Language::Python => ("error", "_AUTO_OFFSET_RESET"),
+        Language::Node => ("fail", "OFFSET_OUT_OF_RANGE"),
+    };
+    set_fallback(world, language, fallback);
+    assert!(world.log_of_failed_run().contains(error));
+    world.settings.options = None;
+}
+
+fn names_the_partitions_that_it_skips_in(world: &mut World, language: Language) {
+    world.start_instance();
+    world.verify();
+    assert!(world.instances[0].log().contains(&warning(world, language)));
+}
+
+/// For the last partition.
+fn warning(world: &World, language: Language) -> String {
+    let topic = &world.settings.database;
+    match language {
+        Language::Node => format!("no longer has the offset of {topic}-11,"),
+        _ => format!("{topic} [11]: offset reset"),
+    }
+}
+
+/// The frozen service never finds the topic missing, and has an offset of the old one left to commit. Each partition of
+/// the new one has more records than that of the old one, so that no old offset is out of range.
+fn create_again_during_a_poll(world: &mut World) {
+    let mut holder = Session::new(&world.database);
+    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
+    world.send(1);
+    world.wait_until_blocked_by(&holder);
+    world.instances[0].signal(Signal::SIGSTOP);
+    world.topic.create_again();
+    world.send(2 * world.sent);
+    drop(holder);
+    world.instances[0].signal(Signal::SIGCONT);
+    world.verify();
+}
