@@ -27,7 +27,7 @@ pub(crate) struct Permits {
 }
 
 /// The right to hold one of the pool's connections.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
 
 impl Permits {

@@ -5,11 +5,11 @@
 //!
 //! | if | the call |
 //! |---|---|
-//! | Its consumer has no permit. The handlers of the others may be waiting for this very call. | goes on without one |
-//! | A call has met an outage meanwhile. | fails too |
-//! | The stall has lasted for another lease. | fails |
+//! | Its consumer has no permit, so the handlers may be waiting for this very call. | goes on without one |
+//! | A call with a permit has met an outage meanwhile. | fails too |
+//! | The stall has lasted for the longest lease among it and the running calls. | fails |
 //!
-//! Only one call of a consumer thus goes on. A crowd would take the free connection from handlers that are only slow.
+//! Only one call at a time goes on without a permit, and it counts as a holder: the pool has only one free connection.
 
 use std::{
     pin::pin,
@@ -29,11 +29,21 @@ use crate::{deadline::DEADLINE, error::Error, lock::lock};
 /// How often a call looks at a stalled pool.
 const LOOK: Duration = Duration::from_secs(1);
 
+#[derive(Debug, Clone, PartialEq)]
+struct Caller {
+    consumer: Arc<str>,
+    lease: Duration,
+}
+
 /// What the calls of one pool are doing.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// The consumer of each turn.
-    running: Vec<Arc<str>>,
+    /// One for each turn.
+    running: Vec<Caller>,
+    /// Whether a call goes on without a permit.
+    has_skipper: bool,
+    /// The first permit that another call has given back since. It stays unused until that call ends.
+    withheld: Option<Permit>,
     succeeded_at: Option<Instant>,
     outage_at: Option<Instant>,
 }
@@ -41,15 +51,14 @@ pub(crate) struct Progress {
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the call has got no turn on the pool, because no call succeeds: \
-     the database is down, or handlers have outlived their lease"
+     the database is down, or a lock or slow handlers hold them up"
 )]
 struct Stalled;
 
 /// The turns of one call.
 pub(crate) struct Turns {
     permits: Arc<Permits>,
-    consumer: Arc<str>,
-    lease: Duration,
+    caller: Caller,
     may_skip: bool,
     since: Instant,
 }
@@ -65,8 +74,10 @@ impl Turns {
     pub(crate) fn new(permits: &Arc<Permits>, policy: &Policy, may_skip: bool) -> Self {
         Self {
             permits: Arc::clone(permits),
-            consumer: policy.name.as_str().into(),
-            lease: policy.lease,
+            caller: Caller {
+                consumer: policy.name.as_str().into(),
+                lease: policy.lease,
+            },
             may_skip,
             since: Instant::now(),
         }
@@ -93,17 +104,25 @@ impl Turns {
                 wait = DEADLINE.saturating_sub(start.elapsed());
                 continue;
             };
-            if self.may_skip && !progress.running.contains(&self.consumer) {
+            let (consumer, running) = (&*self.caller.consumer, &progress.running);
+            let lease = running
+                .iter()
+                .map(|it| it.lease)
+                .fold(self.caller.lease, Duration::max);
+            if self.may_skip
+                && !progress.has_skipper
+                && running.iter().all(|it| *it.consumer != *consumer)
+            {
                 let turn = self.begin(&mut progress, None);
                 drop(progress);
                 warn!(
-                    consumer = &*self.consumer,
+                    consumer,
                     "a call goes on without its turn on the pool, because none has succeeded for 10 seconds: \
                      if handlers wait for it in another task, let them call it directly"
                 );
                 return Ok(turn);
             }
-            if progress.outage_at > Some(start) || stall >= self.lease {
+            if progress.outage_at > Some(start) || stall >= lease {
                 return Err(Error::database(Stalled));
             }
             wait = LOOK;
@@ -115,7 +134,8 @@ impl Turns {
     }
 
     fn begin(&self, progress: &mut Progress, permit: Option<Permit>) -> Turn<'_> {
-        progress.running.push(Arc::clone(&self.consumer));
+        progress.running.push(self.caller.clone());
+        progress.has_skipper |= permit.is_none();
         Turn {
             turns: self,
             permit,
@@ -124,22 +144,32 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// Notes how a transaction has ended. A success without a permit does not move the queue, and so does not count.
+    /// Notes how a transaction has ended. One without a permit says nothing about the queue.
     pub(crate) fn note(&self, error: Option<&Error>) {
         let mut progress = lock(self.turns.progress());
         match error {
+            _ if self.permit.is_none() => {}
+            None => progress.succeeded_at = Some(Instant::now()),
             Some(error) if error.is_outage() => progress.outage_at = Some(Instant::now()),
-            None if self.permit.is_some() => progress.succeeded_at = Some(Instant::now()),
-            _ => {}
+            Some(_) => {}
         }
     }
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let running = &mut lock(self.turns.progress()).running;
-        if let Some(place) = running.iter().position(|it| *it == self.turns.consumer) {
-            running.swap_remove(place);
+        let mut progress = lock(self.turns.progress());
+        if let Some(place) = progress
+            .running
+            .iter()
+            .position(|it| *it == self.turns.caller)
+        {
+            progress.running.swap_remove(place);
+        }
+        if self.permit.is_none() {
+            (progress.has_skipper, progress.withheld) = (false, None);
+        } else if progress.has_skipper && progress.withheld.is_none() {
+            progress.withheld = self.permit.take();
         }
     }
 }

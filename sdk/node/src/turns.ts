@@ -5,11 +5,11 @@
 //
 // | if | the call |
 // |---|---|
-// | Its consumer has no permit. The handlers of the others may be waiting for this very call. | goes on without one |
-// | A call has met an outage meanwhile. | fails too |
-// | The stall has lasted for another lease. | fails |
+// | Its consumer has no permit, so the handlers may be waiting for this very call. | goes on without one |
+// | A call with a permit has met an outage meanwhile. | fails too |
+// | The stall has lasted for the longest lease among it and the running calls. | fails |
 //
-// Only one call of a consumer thus goes on. A crowd would take the free connection from handlers that are only slow.
+// Only one call at a time goes on without a permit, and it counts as a holder: the pool has only one free connection.
 
 import type { Pool } from "pg";
 import { DEADLINE_MS } from "./deadlines.js";
@@ -27,7 +27,8 @@ const NO_STOP = new AbortController().signal;
 /** What the calls of one pool are doing. */
 class Progress {
   /** The consumer of each turn. */
-  readonly running: string[] = [];
+  readonly running: Settings[] = [];
+  hasSkipper = false;
   succeededAt = -Infinity;
   outageAt = -Infinity;
 }
@@ -60,8 +61,11 @@ export class Turns {
       this.#skip();
     }
     const { running } = this.#progress;
-    running.push(this.#settings.name);
-    return this.permits.use(() => work().finally(() => running.splice(running.indexOf(this.#settings.name), 1)));
+    running.push(this.#settings);
+    return this.permits.use(() => work().finally(() => {
+      running.splice(running.indexOf(this.#settings), 1);
+      if (this.#isWithout) this.#progress.hasSkipper = false;
+    }));
   }
 
   /** Does the same, but rejects if it gets no turn. */
@@ -69,16 +73,16 @@ export class Turns {
     const result = await this.tryRun(work);
     if (result !== undefined) return result;
     throw new Error("the call has got no turn on the pool, because no call succeeds: "
-      + "the database is down, or handlers have outlived their lease");
+      + "the database is down, or a lock or slow handlers hold them up");
   }
 
-  /** Notes how a transaction ends. A success without a permit does not move the queue, and so does not count. */
+  /** Notes how a transaction ends. One without a permit says nothing about the queue. */
   async note<T extends Outcome | Outcome[]>(transaction: Promise<T>): Promise<T> {
-    if (this.permits === Permits.unlimited) return transaction;
+    if (this.permits === Permits.unlimited || this.#isWithout) return transaction;
     try {
       const result = await transaction;
       const isFailedBatch = Array.isArray(result) && result.length === 0; // also in an outage
-      if (!this.#isWithout && !isFailedBatch) this.#progress.succeededAt = now();
+      if (!isFailedBatch) this.#progress.succeededAt = now();
       return result;
     } catch (error) {
       if (isOutage(error) || isLoss(error)) this.#progress.outageAt = now();
@@ -87,20 +91,22 @@ export class Turns {
   }
 
   #skip(): void {
-    this.#isWithout = true;
+    this.#isWithout = this.#progress.hasSkipper = true;
     this.permits.overdraw();
     warn(this.#settings, "a call goes on without its turn on the pool, because none has succeeded for 10 seconds: "
       + "if handlers wait for it in another request, let them call it directly");
   }
 
   get #canSkip(): boolean {
-    return this.#maySkip && !this.#progress.running.includes(this.#settings.name);
+    const { hasSkipper, running } = this.#progress;
+    return this.#maySkip && !hasSkipper && running.every((it) => it.name !== this.#settings.name);
   }
 
   get #msToWait(): number {
     const start = Math.max(this.#since, this.#progress.succeededAt);
     const stallMs = now() - start - DEADLINE_MS;
     if (stallMs < 0) return -stallMs;
-    return this.#canSkip || this.#progress.outageAt > start || stallMs >= this.#settings.leaseMs ? 0 : LOOK_MS;
+    const leaseMs = this.#progress.running.reduce((longest, it) => Math.max(longest, it.leaseMs), this.#settings.leaseMs);
+    return this.#canSkip || this.#progress.outageAt > start || stallMs >= leaseMs ? 0 : LOOK_MS;
   }
 }

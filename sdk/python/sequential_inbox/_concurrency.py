@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
-from ._batches import NextTurn
 from ._bulk import lists_or_batches
 from ._errors import got_no_connection
 from ._message import Outcome
@@ -38,14 +37,14 @@ class ConcurrentCall:
         turns = Turns(consumer, semaphore, may_skip=consumer.concurrency == 1)
         if (tasks := self.count_tasks(semaphore)) > 1:
             return await self.run_side_by_side(turns, tasks)
-        with turns.queue() as permit:
+        with Permit(semaphore) as permit:
             await turns.take(permit, wake := consumer._style.event())
-            return await turns.note(in_turn.run(partial(self.next_turn, turns, permit, wake)))
+            return await turns.note(permit, in_turn.run(partial(self.next_turn, turns, permit, wake)))
 
     async def next_turn(self, turns: Turns, permit: Permit, wake: Event, has_finished: bool) -> bool:
         """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
         if has_finished:  # a batch or a list also fails without an error in an outage
-            turns.note_success()
+            turns.note_success(permit)
         permit.queue_again()
         return await turns.take(permit, wake, lambda: not self.errors)
 
@@ -100,10 +99,10 @@ class ConcurrentCall:
         try:
             has_connection = True
             while has_connection and self.has_work():
-                with turns.queue() as permit:
+                with Permit(turns.semaphore) as permit:
                     if await turns.take(permit, wake, self.has_work):
                         share = self.take_share(min(self.size.messages(), even_share))
-                        has_connection = await self.run_share(share, turns, partial(self.next_turn, turns, permit, wake))
+                        has_connection = await self.run_share(share, turns, permit, wake)
         except Stalled as error:
             self.refusals.append(error)
         except BaseException as error:  # the wait was cancelled
@@ -112,11 +111,11 @@ class ConcurrentCall:
             self.wake_tasks()
             self.consumer._style.close_connections()
 
-    async def run_share(self, share: list[int], turns: Turns, next_turn: NextTurn) -> bool:
+    async def run_share(self, share: list[int], turns: Turns, permit: Permit, wake: Event) -> bool:
         """Returns false if it has got no turn or no connection, and has handed the rest of the share to the other tasks."""
         batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
         try:
-            await turns.note(batches.run(next_turn))
+            await turns.note(permit, batches.run(partial(self.next_turn, turns, permit, wake)))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             if isinstance(error, Stalled) or (isinstance(error, Exception) and got_no_connection(error)):
                 self.refusals.append(error)
@@ -140,9 +139,9 @@ async def deliver_in_turn(consumer: Processor[Any], job: Job) -> Outcome:
     if not (semaphore := semaphore_for_caller(consumer)):
         return await consumer._deliver(job)
     turns = Turns(consumer, semaphore, may_skip=True)
-    with turns.queue() as permit:
+    with Permit(semaphore) as permit:
         await turns.take(permit, consumer._style.event())
-        return await turns.note(consumer._deliver(job))
+        return await turns.note(permit, consumer._deliver(job))
 
 
 def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:

@@ -20,7 +20,10 @@ class Semaphore:
         self.queue: dict[Permit, None] = {}  # an ordered set
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
         self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
-        self.succeeded_at = self.outage_at = -math.inf  # of its calls: see _turns.py
+        # The rest is about its calls: see _turns.py.
+        self.succeeded_at = self.outage_at = -math.inf
+        self.running: dict[Permit, tuple[str, float]] = {}  # the consumer's name and lease for each turn
+        self.skipper: dict[None, Permit] = {}  # the call that goes on without a permit; setdefault() is atomic
 
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
@@ -31,7 +34,8 @@ class Semaphore:
         if limit is None:
             return queue
         surplus = set([it for it in queue if it.is_for_worker][max(limit - 1, 1) :])
-        return [it for it in queue if it not in surplus][:limit]
+        skipper = list(self.skipper.values())
+        return (skipper + [it for it in queue if it not in surplus and it not in skipper])[:limit]
 
     def is_contended(self) -> bool:
         return len(self.queue) > (self.limit or math.inf)
@@ -49,9 +53,8 @@ class Semaphore:
 class Permit:
     """Queues when it is created. Release it, whether it was granted or not."""
 
-    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False, caller: str | None = None) -> None:
+    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False) -> None:
         self.semaphore, self.is_for_worker = semaphore, is_for_worker
-        self.caller = caller  # the name of the consumer, unless it is for a worker
         self.wake: Event | None = None  # only during wait()
         semaphore.queue[self] = None
 
@@ -63,15 +66,25 @@ class Permit:
     ) -> bool:
         """Returns whether the permit is granted in time, and still needed. Set `wake` when it is no longer needed."""
         self.wake = wake
-        while (is_wanted := is_needed()) and not (is_granted := self.is_granted()) and (seconds := seconds_left()) > 0:
+        is_granted = self.is_granted()
+        while (is_wanted := is_needed()) and not is_granted and (seconds := seconds_left()) > 0:
             await style.wait(wake, seconds)
-            wake.clear()
+            if wake.is_set():  # each look reads the whole queue
+                wake.clear()
+                is_granted = self.is_granted()
         self.wake = None
         return is_wanted and is_granted
 
+    def skip(self) -> bool:
+        """Counts it as granted, unless another permit has skipped the queue. The next release then admits nobody."""
+        return self.semaphore.skipper.setdefault(None, self) is self
+
+    def has_skipped(self) -> bool:
+        return self.semaphore.skipper.get(None) is self
+
     def queue_again(self) -> None:
         """Lets those that wait go first. Call wait() afterwards."""
-        if self.semaphore.is_contended():
+        if self.semaphore.is_contended() or self.has_skipped():
             self.release()
             self.semaphore.queue[self] = None
 
@@ -88,6 +101,9 @@ class Permit:
     def release(self) -> None:
         """A second call does no harm."""
         self.semaphore.queue.pop(self, None)
+        self.semaphore.running.pop(self, None)
+        if self.has_skipped():
+            self.semaphore.skipper.clear()
         for it in self.semaphore.granted() if self.semaphore.limit else ():
             if wake := it.wake:
                 wake.set()

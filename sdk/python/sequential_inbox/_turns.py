@@ -5,11 +5,11 @@ a success, the pool has *stalled*, and the first of these rows applies:
 
 | if | the call |
 |---|---|
-| Its consumer has no permit. The handlers of the others may be waiting for this very call. | goes on without one |
-| A call has met an outage meanwhile. | fails too |
-| The stall has lasted for another lease. | fails |
+| Its consumer has no permit, so the handlers may be waiting for this very call. | goes on without one |
+| A call with a permit has met an outage meanwhile. | fails too |
+| The stall has lasted for the longest lease among it and the running calls. | fails |
 
-Only one call of a consumer thus goes on. A crowd would take the free connection from handlers that are only slow.
+Only one call at a time goes on without a permit, and it counts as a holder: the pool has only one free connection.
 """
 
 import logging
@@ -30,7 +30,7 @@ SKIPPING = (
 )
 STALLED = (
     "the call has got no turn on the pool, because no call succeeds: "
-    "the database is down, or handlers have outlived their lease"
+    "the database is down, or a lock or slow handlers hold them up"
 )
 
 T = TypeVar("T")
@@ -48,47 +48,51 @@ class Turns:
     def __init__(self, consumer: Processor[Any], semaphore: Semaphore, may_skip: bool) -> None:
         self.consumer, self.semaphore, self.may_skip = consumer, semaphore, may_skip
         self.since = time.monotonic()
-        self.is_without = False
-
-    def queue(self) -> Permit:
-        return Permit(self.semaphore, caller=self.consumer.name)
 
     async def take(self, permit: Permit, wake: Event, is_needed: Callable[[], bool] = lambda: True) -> bool:
         """Returns false if the turn is no longer needed."""
-        self.is_without = False
-        if await permit.wait(self.consumer._style, wake, is_needed, lambda: self.seconds_to_wait(permit)):
-            return True
-        if not is_needed():
-            return False
-        if not self.can_skip(permit):
-            raise Stalled(STALLED)
-        log.warning(SKIPPING, self.consumer.name)
-        self.is_without = True
+        while not await permit.wait(self.consumer._style, wake, is_needed, self.seconds_to_wait):
+            if not is_needed():
+                return False
+            if self.can_skip() and permit.skip():
+                log.warning(SKIPPING, self.consumer.name)
+                break
+            if self.must_fail():
+                raise Stalled(STALLED)
+        self.semaphore.running[permit] = self.consumer.name, self.consumer.lease.total_seconds()
         return True
 
-    async def note(self, transactions: Awaitable[T]) -> T:
-        """Notes how the last of them ends."""
+    async def note(self, permit: Permit, transactions: Awaitable[T]) -> T:
+        """Notes how the last of them ends. One without a permit says nothing about the queue."""
         try:
             result = await transactions
         except Exception as error:
-            if is_outage(error) and not isinstance(error, Stalled):
+            if is_outage(error) and not isinstance(error, Stalled) and not permit.has_skipped():
                 self.semaphore.outage_at = time.monotonic()
             raise
-        self.note_success()
+        self.note_success(permit)
         return result
 
-    def note_success(self) -> None:
-        """One without a permit does not move the queue, and so does not count."""
-        if not self.is_without:
+    def note_success(self, permit: Permit) -> None:
+        if not permit.has_skipped():
             self.semaphore.succeeded_at = time.monotonic()
 
-    def can_skip(self, permit: Permit) -> bool:
-        """The calls that run are at the front of the queue, also one that has skipped it."""
-        return self.may_skip and next(it for it in list(self.semaphore.queue) if it.caller == permit.caller) is permit
+    def quiet_since(self) -> float:
+        return max(self.since, self.semaphore.succeeded_at)
 
-    def seconds_to_wait(self, permit: Permit) -> float:
-        start = max(self.since, self.semaphore.succeeded_at)
-        if (stall := time.monotonic() - start - PROMPT_SECONDS) < 0:
+    def stall_seconds(self) -> float:
+        """Is negative before the stall."""
+        return time.monotonic() - self.quiet_since() - PROMPT_SECONDS
+
+    def can_skip(self) -> bool:
+        is_running = any(name == self.consumer.name for name, _ in list(self.semaphore.running.values()))
+        return self.may_skip and self.stall_seconds() >= 0 and not (is_running or self.semaphore.skipper)
+
+    def must_fail(self) -> bool:
+        leases = [self.consumer.lease.total_seconds(), *(lease for _, lease in list(self.semaphore.running.values()))]
+        return self.stall_seconds() >= (0 if self.semaphore.outage_at > self.quiet_since() else max(leases))
+
+    def seconds_to_wait(self) -> float:
+        if (stall := self.stall_seconds()) < 0:
             return -stall
-        must_fail = self.semaphore.outage_at > start or stall >= self.consumer.lease.total_seconds()
-        return 0 if self.can_skip(permit) or must_fail else LOOK_SECONDS
+        return 0 if self.can_skip() or self.must_fail() else LOOK_SECONDS

@@ -80,6 +80,28 @@ fn handlers_can_wait_for_a_call(example: Example, edition: Edition) {
     expect_successes(run, 1 + PERMITS + ahead.len(), &[holders, ahead].concat());
 }
 
+/// Two consumers may skip the queue, but only one connection is free.
+fn one_call_skips_at_a_time(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
+    let holders = hold_all_permits(run, "hang");
+    let others = [line("plain", "one", 1), line("other.plain", "two", 1)].concat();
+    others.iter().for_each(|it| run.plan_always(it, "hang"));
+    others.iter().for_each(|it| run.insist("call", it));
+    until_waiting(run, HANDLERS, PERMITS + 1);
+    let start = now(run);
+    until(run, &format!("now() > timestamptz '{start}' + '2 s'"));
+    assert_eq!(
+        run.driver
+            .process
+            .log()
+            .matches("goes on without its turn")
+            .count(),
+        1
+    );
+    work::unlock(run, HANDLERS);
+    expect_successes(run, PERMITS + 2, &[holders, others].concat());
+}
+
 /// Such calls cannot be told from a crowd behind slow handlers, so they must not get the free connection.
 fn calls_behind_their_own_consumer_fail_after_the_lease(example: Example, edition: Edition) {
     let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
@@ -128,12 +150,13 @@ fn slow_handlers_keep_the_free_connection(example: Example, edition: Edition) {
 
 /// Each part mostly waits for the limit, so they run at once.
 pub fn the_wait_for_a_permit_ends_at_a_stall(example: Example, edition: Edition) {
-    let parts: [fn(Example, Edition); 6] = [
+    let parts: [fn(Example, Edition); 7] = [
         |example, edition| {
             an_outage_ends_all_calls(example, edition, |run, it| run.insist("call", &it[0]))
         },
         |example, edition| an_outage_ends_all_calls(example, edition, call_batch),
         handlers_can_wait_for_a_call,
+        one_call_skips_at_a_time,
         a_long_queue_is_no_stall,
         slow_handlers_keep_the_free_connection,
         calls_behind_their_own_consumer_fail_after_the_lease,
