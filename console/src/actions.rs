@@ -8,16 +8,17 @@ use std::{
 use axum::http::{Method, StatusCode};
 use futures_util::{StreamExt, future::ready, stream};
 use maud::{Markup, html};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::{Error, Statement};
 
 use crate::{
-    database::{Filter, Session},
-    layout::{Instead, describe, name, plural},
+    database::Session,
+    filter::Filter,
+    layout::{Instead, describe, plural},
     left_out::LeftOut,
     log::Entry,
     pause,
-    queries::{CONTEXT, FORCE_OR_QUEUE, GAPS, QUEUE, REJECTED_IN_ORDER, SUCCESSORS},
-    trials::{Trials, Tried},
+    rows::{Context, Queued},
+    trials::Trials,
 };
 
 /// A function for operators.
@@ -58,11 +59,11 @@ impl Action {
         [RETRY.name, FORCE.name, FORCE_IN_ORDER.name].contains(&self.name)
     }
 
-    /// Returns the SQL that changes the row `t`, and names the outcome.
-    fn call(&self) -> String {
+    /// Prepares the statement that changes one target, and names the outcome.
+    async fn prepare(&self, session: &Session) -> Result<Statement, Error> {
         match self.name {
-            name if name == FORCE_IN_ORDER.name => FORCE_OR_QUEUE.to_owned(),
-            name => format!("CASE WHEN inbox_{name}(t.id) THEN 'done' ELSE 'refused' END"),
+            name if name == FORCE_IN_ORDER.name => session.prepare_force_in_order().await,
+            name => session.prepare_call(name, self.is_for_instance()).await,
         }
     }
 }
@@ -180,19 +181,16 @@ async fn select(
     let is_trial = target == "first";
     let mut left_out = LeftOut::default();
     let mut targets: Vec<String> = match target {
-        "all" if action.name == SKIP_GAP.name => {
-            let gaps = session.query(GAPS, &[&filter.name]).await?;
-            gaps.iter().map(|row| row.get(0)).collect()
-        }
+        "all" if action.name == SKIP_GAP.name => session.oldest_gaps(&filter.name).await?,
         "all" | "first" => {
-            let mut rows = session
-                .targets(filter, action.statuses, until, is_trial)
+            let mut matching = session
+                .matching_targets(filter, action.statuses, until, is_trial)
                 .await?;
             if action.runs_messages() {
-                left_out = LeftOut::among(&rows);
-                rows.retain(|row| !LeftOut::includes(row));
+                left_out = LeftOut::among(&matching);
+                matching.retain(|it| !it.lacks_id && !it.lacks_payload);
             }
-            rows.iter().map(|row| row.get("target")).collect()
+            matching.into_iter().map(|it| it.target).collect()
         }
         "selected" => {
             let selected = form.iter().filter(|(name, _)| name == "target");
@@ -206,8 +204,8 @@ async fn select(
     };
     if action.runs_messages() {
         // A context that has ended refuses a message whose predecessor is still a dead letter.
-        let rejected = session.query(REJECTED_IN_ORDER, &[&ids(&targets)]).await?;
-        let places: HashMap<i64, usize> = rejected.iter().map(|row| row.get(0)).zip(0..).collect();
+        let rejected = session.rejected_in_order(&ids(&targets)).await?;
+        let places: HashMap<i64, usize> = rejected.into_iter().zip(0..).collect();
         targets.sort_by_cached_key(|it| places.get(&id(it)?));
     }
     if is_trial {
@@ -281,7 +279,7 @@ pub(crate) async fn act(
     let ids = ids(&targets);
     let is_trial = target == "first" && action.name == RETRY.name;
     let mut tried = match is_trial {
-        true => Tried::read(session, &ids).await?,
+        true => session.before_trial(&ids).await?,
         false => Vec::new(),
     };
     let entry = Entry::new(session, action.name, filter, &ids);
@@ -316,36 +314,30 @@ async fn details(
     };
     if action.is_for_instance() {
         return Ok(html! {
-            @for id in &ids {
-                @for context in &session.query(CONTEXT, &[id]).await? {
-                    p { (name(context, "sequence_name")) " " strong { (name(context, "context_id")) } ": "
-                        (context.get::<_, i64>("waiting")) " waiting, "
-                        (context.get::<_, i64>("ready")) " ready, "
-                        (context.get::<_, i64>("failed")) " failed."
-                        @if action.name == SKIP_GAP.name { " " (gap(context, &session.query(QUEUE, &[id]).await?)) }
+            @for &id in &ids {
+                @if let Some(context) = session.context(id).await? {
+                    p { bdi { (context.sequence_name) } " " strong { bdi { (context.context_id) } } ": "
+                        (context.waiting) " waiting, " (context.ready) " ready, " (context.failed) " failed."
+                        @if action.name == SKIP_GAP.name { " " (gap(&context, &session.context_queue(id).await?)) }
                     }
                 }
             }
             @if targets.len() > NAMED { p { "And " (targets.len() - NAMED) " more." } }
         });
     }
-    let messages = session.stored(&ids).await?;
+    let messages = session.listed_messages(&ids).await?;
     let successors = match (action.name, targets) {
-        ("skip", [_]) => session.query(SUCCESSORS, &[&first]).await?,
+        ("skip", [_]) => session.successors(first).await?,
         _ => Vec::new(),
     };
     Ok(html! {
         ul {
-            @for row in &messages {
+            @for message in &messages {
                 li {
-                    strong { (name(row, "message_type")) " " (name(row, "idempotence_id")) }
-                    @if row.get::<_, Option<&str>>("context_id").is_some() {
-                        ", context " (name(row, "context_id"))
-                    }
-                    @if let Some(position) = row.get::<_, Option<i64>>("position") {
-                        ", position " (position)
-                    }
-                    @if row.get::<_, Option<&str>>("error").is_some() { small.short { (name(row, "error")) } }
+                    strong { bdi { (message.message_type) } " " bdi { (message.idempotence_id) } }
+                    @if let Some(context) = &message.context_id { ", context " bdi { (context) } }
+                    @if let Some(position) = message.position { ", position " (position) }
+                    @if let Some(error) = &message.error { small.short { bdi { (error) } } }
                 }
             }
             @if targets.len() > NAMED { li { "and " (targets.len() - NAMED) " more" } }
@@ -353,9 +345,9 @@ async fn details(
         @if !successors.is_empty() {
             p {
                 "These messages wait for it: "
-                @for (index, row) in successors.iter().enumerate() {
+                @for (index, successor) in successors.iter().enumerate() {
                     @if index > 0 { ", " }
-                    (name(row, "message_type")) " " (name(row, "idempotence_id"))
+                    bdi { (successor.message_type) } " " bdi { (successor.idempotence_id) }
                 }
                 "."
             }
@@ -364,24 +356,21 @@ async fn details(
 }
 
 /// Names the missing positions of a context, if its next one is missing.
-pub(crate) fn missing_positions(context: &Row) -> Option<String> {
-    let [first, last] = ["next_position", "gap_end"].map(|it| context.get::<_, Option<i64>>(it));
-    Some(match (first?, last?) {
+pub(crate) fn missing_positions(context: &Context) -> Option<String> {
+    Some(match (context.next_position?, context.gap_end?) {
         (first, last) if first == last => format!("position {first}"),
         (first, last) => format!("positions {first} to {last}"),
     })
 }
 
 /// Says which positions are skipped, and which message is processed next.
-fn gap(context: &Row, queue: &[Row]) -> Markup {
-    let next = queue
-        .iter()
-        .find_map(|row| Some((row.get::<_, Option<i64>>("position")?, row)));
+fn gap(context: &Context, queue: &[Queued]) -> Markup {
+    let next = queue.iter().find_map(|it| Some((it.position?, it)));
     html! {
         @if let Some(positions) = missing_positions(context) {
             "This skips " (positions) "."
-            @if let Some((position, row)) = next {
-                " The next stored message is " (name(row, "message_type")) " " (name(row, "idempotence_id"))
+            @if let Some((position, message)) = next {
+                " The next stored message is " bdi { (message.message_type) } " " bdi { (message.idempotence_id) }
                 ", at position " (position) "."
             }
         }
@@ -452,9 +441,7 @@ async fn run(
 ) -> Result<Vec<Outcome>, Error> {
     let total = targets.len();
     // Calls of a prepared statement are sent at once, so they reach the server in the order of the targets.
-    let statement = session
-        .prepare(&action.call(), action.is_for_instance())
-        .await?;
+    let statement = action.prepare(session).await?;
     let change = async |target: String| {
         let act = || session.act(&statement, &target);
         let mut outcome = Outcome::of(act().await);

@@ -3,17 +3,19 @@
 use std::{cmp::Reverse, ptr, time::SystemTime};
 
 use maud::{Markup, html};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::Error;
 
 use crate::{
     actions::{FORCE_IN_ORDER, SKIP, SKIP_GAP},
     buttons::{Failed, button_for_all},
-    database::{Filter, Session},
-    layout::{Page, age, awaited, example, grouped, name, plural, time},
+    database::Session,
+    filter::Filter,
+    layout::{Page, age, awaited, example, grouped, plural, time},
     left_out::LeftOut,
     links::{link, list, on_overview},
     picture::claim_repair,
-    queries::{BEGAN, CHECKED, FAILURES, GROUPED, LISTED, RETRYABLE},
+    queries::{CHECKED, GROUPED},
+    rows::{Blocked, FailureGroup, Owner},
     trials::{Report, Results, Trials, Verdict},
 };
 
@@ -54,72 +56,89 @@ impl Card {
 /// The cards that stay together, because they have the same cause.
 type Cause = Vec<Card>;
 
-/// Returns which messages a row of `FAILURES` has counted.
-fn filter(row: &Row) -> Filter {
-    let [status, kind, name, error] = ["status", "kind", "name", "error"].map(|it| row.get(it));
-    let is_folded = row.get::<_, i64>("errors") > 1;
-    Filter {
-        status,
-        kind,
-        name,
-        error: if is_folded { String::new() } else { error },
-        ..Filter::default()
+impl FailureGroup {
+    fn is_dead(&self) -> bool {
+        self.status == "dead"
     }
-}
 
-fn held_up(row: &Row) -> i64 {
-    row.get::<_, i64>("messages") + row.get::<_, i64>("waiting")
+    /// Returns whether it has the rare errors of its consumer, and not a single one.
+    fn is_folded(&self) -> bool {
+        self.errors > 1
+    }
+
+    /// Returns its consumer and its error, as a filter names them.
+    fn cause(&self) -> (&str, &str) {
+        (&self.name, if self.is_folded() { "" } else { &self.error })
+    }
+
+    /// Returns which messages it has counted.
+    fn filter(&self) -> Filter {
+        let (name, error) = self.cause();
+        Filter {
+            status: self.status.clone(),
+            kind: self.kind.clone(),
+            name: name.to_owned(),
+            error: error.to_owned(),
+            ..Filter::default()
+        }
+    }
+
+    fn held_up(&self) -> i64 {
+        self.messages + self.waiting
+    }
+
+    fn left_out(&self) -> LeftOut {
+        LeftOut {
+            without_id: self.without_id,
+            without_payload: self.without_payload,
+        }
+    }
 }
 
 /// The dead letters of a consumer that have one error, and the messages that it still retries with that error.
 struct Failures<'a> {
-    /// One or two rows of `FAILURES`, the one that holds up more first.
-    rows: Vec<&'a Row>,
+    /// One or two, the one that holds up more first.
+    groups: Vec<&'a FailureGroup>,
     /// When the newest of them has failed.
     last: Option<SystemTime>,
     trial: Option<Report<'a>>,
 }
 
 impl<'a> Failures<'a> {
-    fn group(rows: &'a [Row], results: &'a Results) -> Vec<Self> {
-        let cause = |row: &Row| {
-            let Filter { name, error, .. } = filter(row);
-            (name, error)
-        };
-        let mut groups: Vec<Vec<&Row>> = Vec::new();
-        for row in rows {
-            match groups.iter_mut().find(|it| cause(it[0]) == cause(row)) {
-                Some(group) => group.push(row),
-                None => groups.push(vec![row]),
+    fn by_cause(groups: &'a [FailureGroup], results: &'a Results) -> Vec<Self> {
+        let mut causes: Vec<Vec<&FailureGroup>> = Vec::new();
+        for group in groups {
+            match causes.iter_mut().find(|it| it[0].cause() == group.cause()) {
+                Some(cause) => cause.push(group),
+                None => causes.push(vec![group]),
             }
         }
-        let with_trial = |rows: Vec<&'a Row>| {
-            let last = rows.iter().map(|row| row.get("time")).max();
-            let trial = rows
+        let with_trial = |groups: Vec<&'a FailureGroup>| {
+            let last = groups.iter().map(|it| it.time).max();
+            let trial = groups
                 .iter()
-                .find_map(|row| results.about(&filter(row), last));
-            Self { rows, last, trial }
+                .find_map(|it| results.about(&it.filter(), last));
+            Self {
+                groups,
+                last,
+                trial,
+            }
         };
-        groups.into_iter().map(with_trial).collect()
+        causes.into_iter().map(with_trial).collect()
     }
 
-    /// Returns whether a row needs no card, because the report of a trial has all its messages. The card
+    /// Returns whether a group needs no card, because the report of a trial has all its messages. The card
     /// that shows a report stays, and so does the warning of a poison message.
-    fn is_reported(row: &Row, all: &[Self]) -> bool {
-        let Filter {
-            status,
-            name,
-            error,
-            ..
-        } = filter(row);
+    fn is_reported(group: &FailureGroup, all: &[Self]) -> bool {
         let reports_it = |trial: &Report| {
             let failures = trial.failures();
-            let own = failures
-                .filter(|it| it.status == status && it.consumer == name && it.error == error);
-            own.count() as i64 == row.get::<_, i64>("messages")
+            let own = failures.filter(|it| {
+                it.status == group.status && (&*it.consumer, &*it.error) == group.cause()
+            });
+            own.count() as i64 == group.messages
         };
-        let shows_report = |it: &Self| it.trial.is_some() && ptr::eq(it.rows[0], row);
-        row.get::<_, i64>("poison") == 0
+        let shows_report = |it: &Self| it.trial.is_some() && ptr::eq(it.groups[0], group);
+        group.poison == 0
             && !all.iter().any(shows_report)
             && all
                 .iter()
@@ -129,14 +148,13 @@ impl<'a> Failures<'a> {
 
     /// Says when the first and the last of them failed. The first is only known for one group of errors.
     async fn period(&self, session: &Session) -> Result<Markup, Error> {
-        let (ids, error): (Vec<i64>, &str) = (self.rows[0].get("ids"), self.rows[0].get("error"));
-        let began = session.query(BEGAN, &[&ids, &error]).await?;
+        let FailureGroup { ids, error, .. } = self.groups[0];
+        let first = session.first_failure(ids, error).await?;
         Ok(html! {
-            @if let Some(began) = began.first() {
-                @let [earliest, latest] = ["earliest", "latest"].map(|it| began.get::<_, &str>(it));
+            @if let Some(first) = first {
                 "First failure "
-                @if earliest == latest { time { (latest) " UTC" } " (" (time(began.get("time"))) " ago)" }
-                @else { "between " time { (earliest) } " and " time { (latest) " UTC" } }
+                @if first.earliest == first.latest { time { (first.latest) " UTC" } " (" (time(Some(first.time))) " ago)" }
+                @else { "between " time { (first.earliest) } " and " time { (first.latest) " UTC" } }
                 " · " span.last { "last " (time(self.last)) " ago" }
             } @else {
                 "Last " (time(self.last)) " ago"
@@ -147,17 +165,17 @@ impl<'a> Failures<'a> {
     /// The first card has the period and the trial of all.
     async fn cards(&self, session: &Session, all: &[Self]) -> Result<Cause, Error> {
         let verdict = self.trial.as_ref().map(Report::verdict);
-        let (reported, shown): (Vec<&Row>, Vec<&Row>) = self
-            .rows
+        let (reported, shown): (Vec<&FailureGroup>, Vec<_>) = self
+            .groups
             .iter()
-            .partition(|row| Self::is_reported(row, all));
+            .partition(|it| Self::is_reported(it, all));
         let mut cards = Cause::new();
-        for row in shown {
-            let can_retry = can_retry(session, row).await?;
-            cards.push(failure(session, row, verdict, can_retry));
+        for group in shown {
+            let can_retry = can_retry(session, group).await?;
+            cards.push(failure(session, group, verdict, can_retry));
         }
         if let Some(first) = cards.first_mut() {
-            first.held_up += reported.into_iter().map(held_up).sum::<i64>();
+            first.held_up += reported.iter().map(|it| it.held_up()).sum::<i64>();
             first.facts = html! { (first.facts) " " br; (self.period(session).await?) };
             first.trial = self.trial.as_ref().map(Report::render);
         }
@@ -165,36 +183,38 @@ impl<'a> Failures<'a> {
     }
 }
 
-/// Returns whether a retry is worth offering for a row of `FAILURES`. Without `ids`, there is no telling.
-async fn can_retry(session: &Session, row: &Row) -> Result<bool, Error> {
-    let ids: Vec<i64> = row.get("ids");
-    if !row.get::<_, bool>("are_rejected") || ids.is_empty() {
+/// Returns whether a retry is worth offering. Without `ids`, there is no telling.
+async fn can_retry(session: &Session, group: &FailureGroup) -> Result<bool, Error> {
+    if !group.are_rejected || group.ids.is_empty() {
         return Ok(true);
     }
-    let retryable = session.query(RETRYABLE, &[&ids, &CHECKED]).await?;
-    Ok(!retryable.is_empty())
+    Ok(session.retryable_message(&group.ids).await?.is_some())
 }
 
 /// The messages of a consumer that have failed with the same error, or with one of its rare errors.
-fn failure(session: &Session, row: &Row, verdict: Option<Verdict>, can_retry: bool) -> Card {
-    let [number, poison, errors, contexts, waiting] =
-        ["messages", "poison", "errors", "contexts", "waiting"].map(|it| row.get::<_, i64>(it));
-    let filter = filter(row);
-    let (is_dead, is_folded, is_poison) = (filter.status == "dead", errors > 1, poison == number);
+fn failure(
+    session: &Session,
+    group: &FailureGroup,
+    verdict: Option<Verdict>,
+    can_retry: bool,
+) -> Card {
+    let number = group.messages;
+    let (is_dead, is_folded, is_poison) =
+        (group.is_dead(), group.is_folded(), group.poison == number);
     let href = match number {
-        1 => format!("/messages/{}", row.get::<_, i64>("id")),
-        _ => link(&filter),
+        1 => format!("/messages/{}", group.id),
+        _ => link(&group.filter()),
     };
     let title = match (is_folded, is_poison, number) {
-        (true, ..) => format!("{} different errors", grouped(errors)),
+        (true, ..) => format!("{} different errors", grouped(group.errors)),
         (_, true, 1) => "This message has crashed a process".to_owned(),
         (_, true, _) => "These messages have crashed a process".to_owned(),
-        _ => row.get("title"),
+        _ => group.title.clone(),
     };
     Card {
         status: if is_dead { "dead" } else { "retry" },
         number,
-        held_up: held_up(row),
+        held_up: group.held_up(),
         noun: match (is_dead, number) {
             (true, 1) => "dead letter",
             (true, _) => "dead letters",
@@ -202,9 +222,9 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>, can_retry: bo
         },
         title: html! { a.short href=(href) { bdi { (title) } } },
         facts: html! {
-            strong { (name(row, "name")) }
-            @if contexts > 0 {
-                " · blocks " (plural(contexts, "context")) " with " (plural(waiting, "waiting message"))
+            strong { bdi { (group.name) } }
+            @if group.contexts > 0 {
+                " · blocks " (plural(group.contexts, "context")) " with " (plural(group.waiting, "waiting message"))
             }
         },
         repair: html! {
@@ -212,12 +232,12 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>, can_retry: bo
                 a.button href=(href) { "Show the errors" }
             } @else {
                 @if is_poison { a.button.safe href=(href) { "Inspect" } }
-                @if session.may_act { (repair(row, &filter, &title, verdict, can_retry)) }
+                @if session.may_act { (repair(group, &title, verdict, can_retry)) }
             }
         },
         notes: html! {
-            @if !is_folded && !is_poison { (example(row, &title)) }
-            @if let Some(text) = LeftOut::of(row).explanation() { p.facts { (text) } }
+            @if !is_folded && !is_poison { (example(&group.example, &title)) }
+            @if let Some(text) = group.left_out().explanation() { p.facts { (text) } }
             @if !can_retry && number > CHECKED {
                 p.facts {
                     "A retry would not help the newest " (grouped(CHECKED)) ". The older ones were not checked: "
@@ -230,23 +250,17 @@ fn failure(session: &Session, row: &Row, verdict: Option<Verdict>, can_retry: bo
 }
 
 /// The buttons for the messages that have failed with one error.
-fn repair(
-    row: &Row,
-    filter: &Filter,
-    about: &str,
-    verdict: Option<Verdict>,
-    can_retry: bool,
-) -> Markup {
-    let (number, poison): (i64, i64) = (row.get("messages"), row.get("poison"));
+fn repair(group: &FailureGroup, about: &str, verdict: Option<Verdict>, can_retry: bool) -> Markup {
+    let (number, poison) = (group.messages, group.poison);
     let failed = Failed {
-        number: number - LeftOut::of(row).total(),
+        number: number - group.left_out().total(),
         poison,
         verdict,
     };
-    let is_dead = filter.status == "dead";
+    let is_dead = group.is_dead();
     html! {
-        form method="post" action=(on_overview(filter)) {
-            @if is_dead && row.get("are_rejected") {
+        form method="post" action=(on_overview(&group.filter())) {
+            @if is_dead && group.are_rejected {
                 @if can_retry { (failed.buttons(about)) }
                 @if failed.number > 0 { (button_for_all(&FORCE_IN_ORDER, failed.number, about)) }
             } @else if !is_dead && poison == 0 {
@@ -260,24 +274,23 @@ fn repair(
 }
 
 /// The contexts of a sequence that wait for a message that has not arrived, or was only claimed.
-async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
-    let (sequence, number): (&str, i64) = (row.get("name"), row.get("contexts"));
-    let [is_gap, is_claimed] = ["gap", "claimed"].map(|it| row.get::<_, &str>("cause") == it);
-    let ids: Vec<i64> = row.get("oldest");
-    let oldest = session.contexts(LISTED, &[&ids]).await?;
+async fn absence(session: &Session, blocked: &Blocked) -> Result<Card, Error> {
+    let (sequence, number, ids) = (&blocked.name, blocked.contexts, &blocked.oldest);
+    let (is_gap, is_claimed) = (blocked.cause == "gap", blocked.cause == "claimed");
+    let oldest = session.listed_contexts(ids).await?;
     let waiting = list("waiting", "", sequence);
     let href = match ids[..] {
         [id] => format!("/contexts/{id}"),
         _ => waiting.clone(),
     };
     let filter = Filter {
-        name: sequence.to_owned(),
+        name: sequence.clone(),
         ..Filter::default()
     };
     Ok(Card {
         status: "waiting",
         number,
-        held_up: row.get("waiting"),
+        held_up: blocked.waiting,
         noun: match (is_gap, number) {
             (true, 1) => "gap",
             (true, _) => "gaps",
@@ -287,15 +300,15 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
         title: html! {
             @for context in &oldest {
                 span.short {
-                    a href={ "/contexts/" (context.get::<_, i64>("id")) } { (name(context, "context_id")) }
-                    @if is_gap { " is missing " } @else { " waits for " } (awaited(context.get("cause")))
+                    a href={ "/contexts/" (context.id) } { bdi { (context.context_id) } }
+                    @if is_gap { " is missing " } @else { " waits for " } (awaited(&context.cause))
                 }
             }
             @if number > ids.len() as i64 { a href=(waiting) { "and " (grouped(number - ids.len() as i64)) " more" } }
         },
         facts: html! {
-            strong { bdi { (sequence) } } " · " (plural(row.get("waiting"), "waiting message"))
-            " · for " (time(row.get("since")))
+            strong { bdi { (sequence) } } " · " (plural(blocked.waiting, "waiting message"))
+            " · for " (time(Some(blocked.since)))
             @if !is_claimed { " · ask the producer to resend it" }
         },
         repair: html! {
@@ -310,19 +323,18 @@ async fn absence(session: &Session, row: &Row) -> Result<Card, Error> {
 }
 
 /// How many messages of a consumer need only a worker: they neither have failed nor are blocked.
-pub(crate) fn backlog(owner: &Row, blocked: &[Row]) -> i64 {
-    let unfailed = ["ready", "leased", "overdue", "waiting"].map(|it| owner.get::<_, i64>(it));
-    let is_own = |row: &&Row| row.get::<_, &str>("name") == owner.get::<_, &str>("name");
-    let blocked = blocked.iter().filter(is_own);
-    let blocked: i64 = blocked.map(|row| row.get::<_, i64>("waiting")).sum();
-    // The two rows are from different snapshots.
-    (unfailed.iter().sum::<i64>() - blocked).max(0)
+pub(crate) fn backlog(owner: &Owner, blocked: &[Blocked]) -> i64 {
+    let unfailed = owner.ready + owner.leased + owner.overdue + owner.waiting;
+    let blocked = blocked.iter().filter(|it| it.name == owner.name);
+    let blocked: i64 = blocked.map(|it| it.waiting).sum();
+    // The two numbers are from different snapshots.
+    (unfailed - blocked).max(0)
 }
 
 /// The due messages of a consumer whose workers are behind, or gone.
-fn unfetched(row: &Row, blocked: &[Row]) -> Card {
-    let [ready, overdue] = ["ready", "overdue"].map(|it| row.get::<_, i64>(it));
-    let held_up = backlog(row, blocked) - row.get::<_, i64>("leased");
+fn unfetched(owner: &Owner, blocked: &[Blocked]) -> Card {
+    let (ready, overdue) = (owner.ready, owner.overdue);
+    let held_up = backlog(owner, blocked) - owner.leased;
     let behind = held_up - ready - overdue;
     let status = if ready > 0 { "ready" } else { "overdue" };
     Card {
@@ -332,11 +344,11 @@ fn unfetched(row: &Row, blocked: &[Row]) -> Card {
         noun: "not fetched",
         title: html! { "No worker polls, or the workers are behind" },
         facts: html! {
-            strong { (name(row, "name")) }
+            strong { bdi { (owner.name) } }
             @if behind > 0 { " · " (plural(behind, "more message")) " behind them" }
-            " · due for " (time(row.get("ready_since")))
+            " · due for " (time(owner.ready_since))
         },
-        repair: html! { a.button href=(list(status, "", row.get("name"))) { "Show what is due" } },
+        repair: html! { a.button href=(list(status, "", &owner.name)) { "Show what is due" } },
         notes: html! {},
         trial: None,
     }
@@ -347,35 +359,29 @@ fn unfetched(row: &Row, blocked: &[Row]) -> Card {
 pub(crate) async fn causes(
     session: &Session,
     trials: &Trials,
-    owners: &[Row],
-    blocked: &[Row],
+    owners: &[Owner],
+    blocked: &[Blocked],
 ) -> Page {
-    let failed = |row: &Row| ["dead", "retry", "overdue"].map(|it| row.get::<_, i64>(it));
-    let by_error = owners.iter().flat_map(failed).sum::<i64>() <= GROUPED;
+    let failed = owners.iter().map(|it| it.dead + it.retry + it.overdue);
+    let by_error = failed.sum::<i64>() <= GROUPED;
     let results = trials.results(session).await?;
-    let (consumers, errors) = results.causes();
-    let failures = session
-        .query(FAILURES, &[&by_error, &consumers, &errors])
-        .await?;
-    let groups = Failures::group(&failures, &results);
+    let groups = session.failure_groups(by_error, results.causes()).await?;
+    let all = Failures::by_cause(&groups, &results);
     let mut causes: Vec<Cause> = Vec::new();
-    for group in &groups {
-        causes.push(group.cards(session, &groups).await?);
+    for failures in &all {
+        causes.push(failures.cards(session, &all).await?);
     }
-    for row in blocked {
-        if row.get::<_, &str>("cause") != "failure" {
-            causes.push(vec![absence(session, row).await?]);
-        }
+    for contexts in blocked.iter().filter(|it| it.cause != "failure") {
+        causes.push(vec![absence(session, contexts).await?]);
     }
-    let is_late = |row: &&Row| {
-        age(row.get("ready_since")).is_some_and(|it| it.as_secs() > LATE)
-            && !row.get::<_, bool>("is_paused")
+    let is_late = |owner: &&Owner| {
+        age(owner.ready_since).is_some_and(|it| it.as_secs() > LATE) && !owner.is_paused
     };
     let late = owners.iter().filter(is_late);
-    causes.extend(late.map(|row| vec![unfetched(row, blocked)]));
+    causes.extend(late.map(|owner| vec![unfetched(owner, blocked)]));
     causes.sort_by_key(|cards| Reverse(cards.iter().map(|it| it.held_up).sum::<i64>()));
     let cards: Vec<_> = causes.into_iter().flatten().collect();
-    let more = failures.first().map_or(0, |row| row.get("cards")) - failures.len() as i64;
+    let more = groups.first().map_or(0, |it| it.cards) - groups.len() as i64;
     Ok(html! {
         @if cards.is_empty() { p.banner.processed { strong { "Nothing is stuck." } } } @else {
             h2 { "What is stuck, and why" }

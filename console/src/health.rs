@@ -15,8 +15,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(crate) async fn health(State(database): State<Arc<Database>>) -> (StatusCode, &'static str) {
     let read = async {
         let session = database.open(None).await.ok()?;
-        let sql = "SELECT FROM inbox_messages LIMIT 0";
-        session.query(sql, &[]).await.ok()
+        let sql = "SELECT id FROM inbox_messages LIMIT 0";
+        session.query::<i64>(sql, &[]).await.ok()
     };
     match timeout(PATIENCE, read).await {
         Ok(Some(_)) => (StatusCode::OK, "ok\n"),

@@ -12,7 +12,7 @@ use axum::{
 };
 use httpdate::fmt_http_date;
 use maud::{DOCTYPE, Markup, html};
-use tokio_postgres::{Error, Row, error::SqlState};
+use tokio_postgres::{Error, error::SqlState};
 
 use crate::database::{Session, Unavailable};
 
@@ -126,24 +126,19 @@ pub(crate) fn address(url: &str) -> Markup {
     html! { div hidden data-address=(url) {} }
 }
 
-/// A text from outside. Its direction does not change that of the page.
-pub(crate) fn name(row: &Row, column: &str) -> Markup {
-    html! { bdi { (row.get::<_, Option<&str>>(column).unwrap_or_default()) } }
-}
-
-/// One real error of a group, unless the group's `title` hides nothing of it.
-pub(crate) fn example(row: &Row, title: &str) -> Markup {
+/// One real `error` of a group, unless the group's `title` hides nothing of it.
+pub(crate) fn example(error: &str, title: &str) -> Markup {
     html! {
-        @if row.get::<_, &str>("example") != title { p.facts.short { "For example: " (name(row, "example")) } }
+        @if error != title { p.facts.short { "For example: " bdi { (error) } } }
     }
 }
 
 /// Lists what something waits for: message types, a position or, with arrival ordering, a message
 /// such as `message 17`.
-pub(crate) fn awaited(causes: Vec<&str>) -> Markup {
+pub(crate) fn awaited(causes: &[String]) -> Markup {
     let message = |cause: &str| cause.strip_prefix("message ")?.parse::<i64>().ok();
     html! {
-        @for (index, cause) in causes.into_iter().enumerate() {
+        @for (index, cause) in causes.iter().enumerate() {
             @if index > 0 { ", " }
             @match message(cause) {
                 Some(id) => a href={ "/messages/" (id) } { (cause) },

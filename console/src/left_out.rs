@@ -1,8 +1,6 @@
 //! The dead letters that the buttons for many messages do not run, and why.
 
-use tokio_postgres::Row;
-
-use crate::layout::plural;
+use crate::{layout::plural, rows::Target};
 
 /// A message that lacks both counts as one without an id.
 #[derive(Clone, Copy, Default)]
@@ -12,24 +10,11 @@ pub(crate) struct LeftOut {
 }
 
 impl LeftOut {
-    /// Reads a row that has counted them.
-    pub(crate) fn of(group: &Row) -> Self {
+    pub(crate) fn among(targets: &[Target]) -> Self {
         Self {
-            without_id: group.get("without_id"),
-            without_payload: group.get("without_payload"),
+            without_id: targets.iter().filter(|it| it.lacks_id).count() as i64,
+            without_payload: targets.iter().filter(|it| it.lacks_payload).count() as i64,
         }
-    }
-
-    pub(crate) fn among(messages: &[Row]) -> Self {
-        let count = |column: &str| messages.iter().filter(|row| row.get(column)).count() as i64;
-        Self {
-            without_id: count("lacks_id"),
-            without_payload: count("lacks_payload"),
-        }
-    }
-
-    pub(crate) fn includes(message: &Row) -> bool {
-        message.get("lacks_id") || message.get("lacks_payload")
     }
 
     pub(crate) fn total(self) -> i64 {

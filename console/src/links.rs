@@ -1,6 +1,6 @@
 //! The URLs of lists and forms.
 
-use crate::database::Filter;
+use crate::filter::Filter;
 
 fn query(filter: &Filter) -> String {
     serde_urlencoded::to_string(filter).unwrap_or_default()

@@ -4,10 +4,10 @@ use std::io::{Write, stderr};
 
 use serde::Serialize;
 
-use crate::database::{Filter, Session};
+use crate::{database::Session, filter::Filter, queries::PAGE};
 
 /// How many ids a line has. A page cannot select more messages.
-const IDS: usize = crate::database::PAGE;
+const IDS: usize = PAGE;
 
 /// Writes its line when it is dropped, so that an action is also logged if the browser goes away
 /// in the middle of it.

@@ -1,8 +1,8 @@
 //! A web page for operators of sequential_inbox. It shows what is stuck and why, and retries it.
 //!
 //! `docs/console.md` describes it for users.
-//! `queries.rs` has the SQL, `actions.rs` what the
-//! buttons do, and the other modules what the browser gets.
+//! `queries/` has the SQL, which `queries.rs` runs and `rows.rs` reads. `actions.rs` has what the
+//! buttons do, and most other modules what the browser gets.
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +11,7 @@ mod buttons;
 mod causes;
 mod connection;
 mod database;
+mod filter;
 mod health;
 mod layout;
 mod left_out;
@@ -26,6 +27,7 @@ mod protection;
 mod queries;
 mod rates;
 mod relative;
+mod rows;
 mod table;
 mod trials;
 

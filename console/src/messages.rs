@@ -1,7 +1,5 @@
 //! The lists of messages, and the page of a message.
 
-use std::time::SystemTime;
-
 use axum::{
     Extension, Form,
     extract::{Path, Query},
@@ -10,26 +8,23 @@ use axum::{
 };
 use maud::{Markup, html};
 use serde::Deserialize;
-use tokio_postgres::Row;
 
 use crate::{
     actions::{FORCE_IN_ORDER, RETRY, SKIP, act},
     buttons::{Failed, button_for_all},
-    database::{Console, Filter, Session},
+    database::{Console, Session},
+    filter::Filter,
     layout::{
-        Fields, Instead, Page, address, cell, example, grouped, head, name, number, page, plural,
-        time,
+        Fields, Instead, Page, address, cell, example, grouped, head, number, page, plural, time,
     },
     left_out::LeftOut,
     links::link,
     pause::banners,
-    queries::{ERRORS, GROUPED},
+    queries::GROUPED,
+    rows::{Count, ErrorGroup},
     table::{LISTS, message_table},
     trials::{Report, Results, Trials, Verdict, last_failure},
 };
-
-/// How much of an error the page of a message shows.
-const ERROR: i32 = 50_000;
 
 /// A long text in which line breaks count. Only its first lines are visible at first.
 fn text(text: &str) -> Markup {
@@ -53,36 +48,38 @@ fn text(text: &str) -> Markup {
 }
 
 /// The messages of each type and error, with buttons for all of them.
-fn error_table(session: &Session, filter: &Filter, groups: &[Row], results: &Results) -> Markup {
-    let group = |row: &Row| {
-        let [message_type, error] = ["message_type", "error"].map(|it| row.get(it));
-        Filter {
-            message_type,
-            error,
-            ..filter.clone()
-        }
+fn error_table(
+    session: &Session,
+    filter: &Filter,
+    groups: &[ErrorGroup],
+    results: &Results,
+) -> Markup {
+    let filter_of = |group: &ErrorGroup| Filter {
+        message_type: group.message_type.clone(),
+        error: group.error.clone(),
+        ..filter.clone()
     };
     html! {
         table.groups {
             (head(&["Type", "Error"], &["Messages", "Newest", "Actions"]))
-            @for row in groups {
-                @let group = group(row);
-                @let trial = results.about(&group, row.get("time"));
+            @for group in groups {
+                @let own = filter_of(group);
+                @let trial = results.about(&own, Some(group.time));
                 tr {
-                    th scope="row" { (name(row, "message_type")) }
+                    th scope="row" { bdi { (group.message_type) } }
                     td {
-                        a.short href=(link(&group)) { (name(row, "error")) }
-                        (example(row, row.get("error")))
+                        a.short href=(link(&own)) { bdi { (group.error) } }
+                        (example(&group.example, &group.error))
                         @if let Some(trial) = &trial { (trial.render()) }
                     }
-                    (number("Messages", &filter.status, row.get("count"), None))
-                    (cell("Newest", time(row.get("time"))))
+                    (number("Messages", &filter.status, group.messages, None))
+                    (cell("Newest", time(Some(group.time))))
                     td.right.actions { @if session.may_act {
-                        form method="post" action=(link(&group)) {
-                            @let [number, poison] = ["count", "poison"].map(|it| row.get::<_, i64>(it));
+                        form method="post" action=(link(&own)) {
+                            @let number = group.messages - group.without_id - group.without_payload;
                             @let verdict = trial.as_ref().map(Report::verdict);
-                            (Failed { number: number - LeftOut::of(row).total(), poison, verdict }.buttons(row.get("error")))
-                            (button_for_all(&SKIP, number, row.get("error")))
+                            (Failed { number, poison: group.poison, verdict }.buttons(&group.error))
+                            (button_for_all(&SKIP, group.messages, &group.error))
                         }
                     } }
                 }
@@ -92,20 +89,20 @@ fn error_table(session: &Session, filter: &Filter, groups: &[Row], results: &Res
 }
 
 /// Returns how many messages of a filter have one of these statuses.
-fn count(filter: &Filter, counts: &[Row], statuses: &[&str]) -> i64 {
-    sum("count", filter, counts, statuses)
+fn count(filter: &Filter, counts: &[Count], statuses: &[&str]) -> i64 {
+    sum(|it| it.messages, filter, counts, statuses)
 }
 
-fn sum(column: &str, filter: &Filter, counts: &[Row], statuses: &[&str]) -> i64 {
-    let rows = counts.iter().filter(|row| {
-        statuses.contains(&row.get("status"))
-            && [Some(""), row.get("status"), row.get("flag")].contains(&Some(&filter.status))
-            && ["", row.get("message_type")].contains(&&*filter.message_type)
+fn sum(number: fn(&Count) -> i64, filter: &Filter, counts: &[Count], statuses: &[&str]) -> i64 {
+    let counts = counts.iter().filter(|it| {
+        statuses.contains(&&*it.status)
+            && [Some(""), Some(&it.status), it.flag.as_deref()].contains(&Some(&filter.status))
+            && ["", &it.message_type].contains(&&*filter.message_type)
     });
-    rows.map(|row| row.get::<_, i64>(column)).sum()
+    counts.map(number).sum()
 }
 
-fn tabs(filter: &Filter, counts: &[Row]) -> Markup {
+fn tabs(filter: &Filter, counts: &[Count]) -> Markup {
     html! {
         nav.tabs aria-label="Statuses" {
             @for (status, title) in [("", "All")].into_iter().chain(LISTS) {
@@ -119,9 +116,14 @@ fn tabs(filter: &Filter, counts: &[Row]) -> Markup {
     }
 }
 
-/// A drop-down list of the first column of sorted rows.
-fn select(label: &str, field: &str, value: &str, rows: &[Row]) -> Markup {
-    let mut options: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
+/// A drop-down list of sorted options.
+fn select<'a>(
+    label: &str,
+    field: &str,
+    value: &'a str,
+    options: impl Iterator<Item = &'a String>,
+) -> Markup {
+    let mut options: Vec<&str> = options.map(String::as_str).collect();
     options.dedup();
     if !value.is_empty() && !options.contains(&value) {
         options.push(value);
@@ -134,12 +136,12 @@ fn select(label: &str, field: &str, value: &str, rows: &[Row]) -> Markup {
     }
 }
 
-fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
+fn filter_form(filter: &Filter, sequences: &[String], counts: &[Count]) -> Markup {
     html! {
         form.search {
             input type="hidden" name="status" value=(filter.status);
-            (select("sequences", "name", &filter.name, sequences))
-            (select("message types", "type", &filter.message_type, counts))
+            (select("sequences", "name", &filter.name, sequences.iter()))
+            (select("message types", "type", &filter.message_type, counts.iter().map(|it| &it.message_type)))
             input type="search" name="search" value=(filter.search) aria-label="Search these messages"
                 placeholder="Ids, contexts and errors";
             button { "Filter" }
@@ -155,13 +157,12 @@ fn filter_form(filter: &Filter, sequences: &[Row], counts: &[Row]) -> Markup {
     }
 }
 
-fn bulk_actions(filter: &Filter, counts: &[Row], verdict: Option<Verdict>) -> Markup {
-    let [failed, poison, without_id, without_payload] =
-        ["count", "poison", "without_id", "without_payload"]
-            .map(|it| sum(it, filter, counts, RETRY.statuses));
+fn bulk_actions(filter: &Filter, counts: &[Count], verdict: Option<Verdict>) -> Markup {
+    let among_failed = |number| sum(number, filter, counts, RETRY.statuses);
+    let (failed, poison) = (among_failed(|it| it.messages), among_failed(|it| it.poison));
     let left_out = LeftOut {
-        without_id,
-        without_payload,
+        without_id: among_failed(|it| it.without_id),
+        without_payload: among_failed(|it| it.without_payload),
     };
     let stuck = count(filter, counts, FORCE_IN_ORDER.statuses) - left_out.total();
     html! {
@@ -210,23 +211,21 @@ pub(crate) async fn list(
     // When an action has emptied a group, the operator wants to see the remaining ones.
     if !notice.is_empty()
         && !filter.error.is_empty()
-        && session.page(&filter, "").await?.0.is_empty()
+        && session.matching_page(&filter, "").await?.0.is_empty()
     {
         filter.error.clear();
         filter.message_type.clear();
         after.clear();
     }
-    let counts = session.counts(&filter).await?;
-    let (messages, next) = session.page(&filter, &after).await?;
+    let counts = session.matching_counts(&filter).await?;
+    let (messages, next) = session.matching_page(&filter, &after).await?;
     let has_errors = !["", "ready", "leased", "waiting"].contains(&&*filter.status);
     let are_few = count(&filter, &counts, SKIP.statuses) <= GROUPED;
     let groups = match has_errors && are_few && filter.error.is_empty() && after.is_empty() {
-        true => session.groups(&filter).await?,
+        true => session.matching_errors(&filter).await?,
         false => Vec::new(),
     };
-    let sequences = session
-        .query("SELECT name FROM sequence_type ORDER BY 1", &[])
-        .await?;
+    let sequences = session.sequence_names().await?;
     let results = trials.results(&session).await?;
     let trial = results.about(&filter, last_failure(&messages));
     let content = html! {
@@ -261,8 +260,8 @@ pub(crate) async fn message(
 ) -> Page {
     let session = console.open().await?;
     let notice = act(&session, &trials, method, &form, &Filter::default()).await?;
-    let messages = session.stored(&[id]).await?;
-    let Some(row) = messages.first() else {
+    let messages = session.listed_messages(&[id]).await?;
+    let Some(message) = messages.first() else {
         let reason = "This message is no longer stored: it was processed or skipped.";
         if notice.is_empty() {
             return Err(Instead::error(StatusCode::NOT_FOUND, reason));
@@ -274,12 +273,11 @@ pub(crate) async fn message(
             html! { p { (reason) } },
         ));
     };
-    let errors = session.query(ERRORS, &[&id, &ERROR]).await?;
-    let attempts: i32 = row.get("attempts");
-    let title: &str = row.get("idempotence_id");
+    let errors = session.message_errors(id).await?;
+    let (attempts, title) = (message.attempts, &message.idempotence_id);
     let content = html! {
-        h1 { (name(row, "message_type")) " " small { bdi { (title) } } }
-        @if row.get("is_poison") {
+        h1 { bdi { (message.message_type) } " " small { bdi { (title) } } }
+        @if message.is_poison {
             div.banner.dead {
                 p {
                     strong { "This message has crashed a process." }
@@ -289,15 +287,15 @@ pub(crate) async fn message(
             }
         }
         (message_table(&session, &messages).await?)
-        @if !row.get::<_, bool>("lacks_payload") { (payload_hint(&session)) }
+        @if !message.lacks_payload { (payload_hint(&session)) }
         @if !errors.is_empty() {
             h2 { "Errors" @if attempts > 1 { small { " of " (plural(attempts.into(), "failure")) ", newest first" } } }
             ol.errors {
                 @for error in &errors {
                     li {
-                        @if let Some(at) = error.get::<_, Option<SystemTime>>("time") { small { (time(Some(at))) " ago" } }
-                        (text(error.get::<_, Option<&str>>("error").unwrap_or("no error text")))
-                        @if error.get("is_cut") { a href={ "/messages/" (id) "/error" } { "Full text" } }
+                        @if let Some(at) = error.time { small { (time(Some(at))) " ago" } }
+                        (text(error.error.as_deref().unwrap_or("no error text")))
+                        @if error.is_cut { a href={ "/messages/" (id) "/error" } { "Full text" } }
                     }
                 }
             }
@@ -339,8 +337,6 @@ pub(crate) async fn error(
     Path(id): Path<i64>,
 ) -> Result<String, Instead> {
     let session = console.open().await?;
-    let sql = "SELECT last_error FROM inbox_messages WHERE id = $1";
-    let rows = session.query(sql, &[&id]).await?;
-    let error = rows.first().and_then(|row| row.get(0));
+    let error = session.last_error(id).await?;
     error.ok_or_else(|| Instead::error(StatusCode::NOT_FOUND, "This message has no error."))
 }

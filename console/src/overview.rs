@@ -2,17 +2,17 @@
 
 use axum::{Extension, Form, extract::Query, http::Method};
 use maud::{Markup, html};
-use tokio_postgres::Row;
 
 use crate::{
     actions::act,
     causes::{backlog, causes},
-    database::{Console, Filter, Session},
+    database::{Console, Session},
+    filter::Filter,
     layout::{Fields, Page, address, cell, grouped, head, number, page, time},
     links::list,
     pause::{banners, switch},
-    queries::{BLOCKED, NO_HOUSEKEEPING, OWNERS},
     rates::{Numbers, Rates},
+    rows::{Blocked, Owner},
     table::LISTS,
     trials::Trials,
 };
@@ -34,17 +34,13 @@ fn rate(rates: Option<&Numbers>, name: &str) -> Markup {
     }
 }
 
-fn totals(owners: &[Row], blocked: &[Row], rates: Option<&Numbers>) -> Markup {
-    let sum = |rows: &[Row], column: &str| -> i64 {
-        rows.iter().map(|row| row.get::<_, i64>(column)).sum()
-    };
+fn totals(owners: &[Owner], blocked: &[Blocked], rates: Option<&Numbers>) -> Markup {
     let backlog = |is_paused: bool| -> i64 {
-        let owners = owners
-            .iter()
-            .filter(|row| is_paused == row.get::<_, bool>("is_paused"));
-        owners.map(|row| backlog(row, blocked)).sum()
+        let owners = owners.iter().filter(|it| it.is_paused == is_paused);
+        owners.map(|it| backlog(it, blocked)).sum()
     };
-    let (dead, contexts) = (sum(owners, "dead"), sum(blocked, "contexts"));
+    let dead: i64 = owners.iter().map(|it| it.dead).sum();
+    let contexts: i64 = blocked.iter().map(|it| it.contexts).sum();
     let noun = |number, noun| format!("{noun}{}", if number == 1 { "" } else { "s" });
     html! {
         ul.totals {
@@ -58,7 +54,21 @@ fn totals(owners: &[Row], blocked: &[Row], rates: Option<&Numbers>) -> Markup {
     }
 }
 
-fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
+/// Returns how many messages an owner has in one of the `LISTS`.
+fn count(owner: &Owner, status: &str) -> i64 {
+    match status {
+        "dead" => owner.dead,
+        "invalid" => owner.invalid,
+        "waiting" => owner.waiting,
+        "ready" => owner.ready,
+        "leased" => owner.leased,
+        "overdue" => owner.overdue,
+        "retry" => owner.retry,
+        _ => 0,
+    }
+}
+
+fn owner_table(session: &Session, owners: &[Owner], rates: &Rates) -> Markup {
     let mut right = LISTS.map(|(_, title)| title).to_vec();
     right.push("Oldest wait");
     right.extend(rates.has_owners.then_some("Per minute"));
@@ -66,21 +76,21 @@ fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
     html! {
         table {
             (head(&["Name"], &right))
-            @for row in owners {
-                @let (name, is_plain): (&str, bool) = (row.get("name"), row.get("is_plain"));
-                @let kind = if is_plain { "consumer" } else { "" };
-                @let since = ["waiting_since", "ready_since"].into_iter().filter_map(|it| row.get(it));
+            @for owner in owners {
+                @let name = &owner.name;
+                @let kind = if owner.is_plain { "consumer" } else { "" };
+                @let since = [owner.waiting_since, owner.ready_since].into_iter().flatten();
                 tr {
                     th scope="row" {
                         a href=(list("", kind, name)) { bdi { (name) } }
-                        @if row.get("is_paused") { " " span.badge.paused { "paused" } }
+                        @if owner.is_paused { " " span.badge.paused { "paused" } }
                     }
                     @for (status, label) in LISTS {
-                        (number(label, status, row.get(status), Some(list(status, kind, name))))
+                        (number(label, status, count(owner, status), Some(list(status, kind, name))))
                     }
                     (cell("Oldest wait", time(since.min())))
                     @if rates.has_owners { (cell("Per minute", rate(rates.owners.as_ref(), name))) }
-                    @if session.may_act { td.right { (switch(name, row.get("is_paused"))) } }
+                    @if session.may_act { td.right { (switch(name, owner.is_paused)) } }
                 }
             }
         }
@@ -90,10 +100,10 @@ fn owner_table(session: &Session, owners: &[Row], rates: &Rates) -> Markup {
 /// Warns if housekeeping does not run.
 async fn housekeeping(session: &Session) -> Page {
     Ok(html! {
-        @for row in &session.query(NO_HOUSEKEEPING, &[]).await? {
+        @if let Some(housekeeping) = session.overdue_housekeeping().await? {
             div.banner.waiting { p {
                 strong {
-                    @match row.get(0) {
+                    @match housekeeping.ran_at {
                         None => "Housekeeping has never run.",
                         last => { "Housekeeping last ran " (time(last)) " ago." },
                     }
@@ -116,8 +126,8 @@ pub(crate) async fn overview(
     let session = console.open().await?;
     let filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
-    let owners = session.query(OWNERS, &[]).await?;
-    let blocked = session.query(BLOCKED, &[]).await?;
+    let owners = session.owners().await?;
+    let blocked = session.blocked_contexts().await?;
     let rates = console.database.rates(&session).await?;
     let content = html! {
         (address("/"))

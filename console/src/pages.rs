@@ -1,7 +1,5 @@
 //! The search, and the page of a context.
 
-use std::time::SystemTime;
-
 use axum::{
     Extension, Form,
     extract::{Path, Query},
@@ -11,39 +9,38 @@ use axum::{
 use httpdate::fmt_http_date;
 use maud::{Markup, html};
 use serde::Deserialize;
-use tokio_postgres::{Error, Row};
 
 use crate::{
     actions::{CLOSE, FORCE_IN_ORDER, RETRY, SKIP_GAP, act, missing_positions},
     buttons::{Failed, labelled},
-    database::{Console, Filter, PAGE, Session, pattern},
-    layout::{
-        Fields, Instead, Page, awaited, cell, grouped, head, name, number, page, plural, time,
-    },
+    database::Console,
+    filter::Filter,
+    layout::{Fields, Instead, Page, awaited, cell, grouped, head, number, page, plural, time},
     left_out::LeftOut,
     links::link,
     pause::banners,
     picture::{answer, is_by_arrival, line, order, positions},
-    queries::{CONTEXT, EXACT, FOUND, QUEUE, SEARCHED, TYPES, UNSEARCHED},
+    queries::{PAGE, SEARCHED},
+    rows::{Context, DeclaredType, ListedContext, Message, Unsearched},
     table::message_table,
     trials::{Report, Trials, Verdict, last_failure},
 };
 
-fn context_table(rows: &[Row]) -> Markup {
+fn context_table(contexts: &[ListedContext]) -> Markup {
     html! {
         table {
             (head(&["Context", "Sequence", "Waits for"], &["Waiting", "Ready", "Failed", "Since"]))
-            @for row in rows {
+            @for context in contexts {
                 tr {
                     th scope="row" {
-                        a.short href={ "/contexts/" (row.get::<_, i64>("id")) } { (name(row, "context_id")) }
+                        a.short href={ "/contexts/" (context.id) } { bdi { (context.context_id) } }
                     }
-                    td data-label="Sequence" { (name(row, "sequence_name")) }
-                    td data-label="Waits for" { (awaited(row.get("cause"))) }
-                    (number("Waiting", "waiting", row.get("waiting"), None))
-                    (number("Ready", "ready", row.get("ready"), None))
-                    (number("Failed", "dead", row.get("failed"), None))
-                    (cell("Since", time(row.get("oldest_waiting_at"))))
+                    td data-label="Sequence" { bdi { (context.sequence_name) } }
+                    td data-label="Waits for" { (awaited(&context.cause)) }
+                    (number("Waiting", "waiting", context.waiting, None))
+                    (number("Ready", "ready", context.ready, None))
+                    (number("Failed", "dead", context.failed, None))
+                    (cell("Since", time(context.oldest_waiting_at)))
                 }
             }
         }
@@ -59,25 +56,7 @@ pub(crate) struct Search {
     skip: i64,
 }
 
-/// The ids up to which a search leaves out contexts and stored messages. With 0, it reads all.
-#[derive(Default)]
-struct Unsearched {
-    contexts: i64,
-    messages: i64,
-}
-
 impl Unsearched {
-    async fn read(session: &Session, filter: &Filter) -> Result<Self, Error> {
-        if filter.exact {
-            return Ok(Self::default());
-        }
-        let rows = session.query(UNSEARCHED, &[&SEARCHED]).await?;
-        Ok(rows.first().map_or_else(Self::default, |row| Self {
-            contexts: row.get(0),
-            messages: row.get(1),
-        }))
-    }
-
     fn render(&self, search: &str) -> Markup {
         let all = Filter {
             search: search.to_owned(),
@@ -133,31 +112,27 @@ pub(crate) async fn search(
     };
     let filter = session.narrow(filter).await?;
     let notice = act(&session, &trials, method, &form, &filter).await?;
-    let unsearched = Unsearched::read(&session, &filter).await?;
-    let contexts = match filter.exact {
-        true => session.contexts(EXACT, &[&search, &skip]).await?,
-        false => {
-            let Unsearched { contexts, messages } = &unsearched;
-            session
-                .contexts(FOUND, &[&pattern(search), &skip, contexts, messages])
-                .await?
-        }
+    let unsearched = match filter.exact {
+        true => Unsearched::default(),
+        false => session.unsearched().await?,
     };
-    let (mut messages, more) = session.page_above(unsearched.messages, &filter, "").await?;
+    let found = match filter.exact {
+        true => session.exact_contexts(search, skip).await?,
+        false => session.similar_contexts(search, skip, &unsearched).await?,
+    };
+    let contexts = session.listed_contexts(&found).await?;
+    let (mut messages, more) = session
+        .matching_page_above(unsearched.messages, &filter, "")
+        .await?;
     // The page of a context lacks the messages that are stored outside of it, such as those without an id.
     let is_only = filter.exact && messages.is_empty() && skip == 0;
-    let ids = [
-        search.to_owned(),
-        search.to_lowercase(),
-        search.to_uppercase(),
-    ];
-    messages.extend(session.processed(&ids).await?);
-    if let [row] = &contexts[..]
+    let ids = [search, &search.to_lowercase(), &search.to_uppercase()];
+    messages.extend(session.claims_by_id(&ids).await?);
+    if let [ListedContext { id, context_id, .. }] = &contexts[..]
         && is_only
         && notice.is_empty()
-        && (messages.is_empty() || row.get::<_, &str>("context_id") == search)
+        && (messages.is_empty() || context_id == search)
     {
-        let id: i64 = row.get("id");
         return Ok(Redirect::to(&format!("/contexts/{id}")).into_response());
     }
     let shown = &contexts[..contexts.len().min(PAGE)];
@@ -167,7 +142,7 @@ pub(crate) async fn search(
         @if !shown.is_empty() {
             h2 { "Contexts" }
             (context_table(shown))
-            @if contexts.len() > PAGE {
+            @if found.len() > PAGE {
                 @let next = [("search", search), ("skip", &(skip + PAGE as i64).to_string())];
                 p.pages {
                     a href={ "/contexts?" (serde_urlencoded::to_string(next).unwrap_or_default()) } { "Next page" }
@@ -187,23 +162,21 @@ pub(crate) async fn search(
 
 /// The buttons of a context, the safest first. Each one is only there if it has an effect.
 fn repairs(
-    context: &Row,
-    types: &[Row],
-    messages: &[Row],
+    context: &Context,
+    types: &[DeclaredType],
+    messages: &[Message],
     left_out: LeftOut,
     verdict: Option<Verdict>,
 ) -> Markup {
-    let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
-    let failed = failed - left_out.total();
-    let target = context.get("target");
-    let can_retry =
-        |row: &Row| RETRY.statuses.contains(&row.get("status")) && !row.get::<_, bool>("rejected");
-    let poison = messages.iter().filter(|row| row.get("is_poison")).count() as i64;
-    let is_open = context.get::<_, &str>("state") == "OPEN";
+    let (waiting, target) = (context.waiting, &context.target);
+    let failed = context.failed - left_out.total();
+    let can_retry = |it: &Message| RETRY.statuses.contains(&&*it.status) && !it.stays_rejected;
+    let poison = messages.iter().filter(|it| it.is_poison).count() as i64;
+    let is_open = context.state == "OPEN";
     let lacks_predecessor = types
         .iter()
-        .any(|row| ["missing", "only-claimed"].contains(&row.get("status")))
-        || messages.iter().any(|row| row.get("rejected"));
+        .any(|it| ["missing", "only-claimed"].contains(&&*it.status))
+        || messages.iter().any(|it| it.stays_rejected);
     let close = match waiting {
         0 => CLOSE.button.to_owned(),
         _ => format!("Close and dead-letter {}", plural(waiting, "message")),
@@ -238,30 +211,28 @@ pub(crate) async fn context(
         ..Filter::default()
     };
     let notice = act(&session, &trials, method, &form, &filter).await?;
-    let rows = session.query(CONTEXT, &[&id]).await?;
-    let Some(context) = rows.first() else {
+    let Some(context) = &session.context(id).await? else {
         let reason =
             "This context is no longer stored: it has finished, or its retention has expired.";
         return Err(Instead::error(StatusCode::NOT_FOUND, reason));
     };
-    let [title, sequence, state] =
-        ["context_id", "sequence_name", "state"].map(|it| context.get::<_, &str>(it));
-    let [waiting, failed] = ["waiting", "failed"].map(|it| context.get::<_, i64>(it));
-    let unprocessed = waiting + failed + context.get::<_, i64>("ready");
-    let waits_for: Option<Vec<&str>> = context.get("waits_for");
-    let types = session.query(TYPES, &[&sequence, &id, &waits_for]).await?;
-    let queue = session.query(QUEUE, &[&id]).await?;
-    let (messages, more) = session.page(&filter, "").await?;
-    let left_out = LeftOut::among(&session.targets(&filter, &["dead"], "", false).await?);
-    let processed = session.processed_in(id).await?;
+    let (title, sequence) = (&context.context_id, &context.sequence_name);
+    let unprocessed = context.waiting + context.failed + context.ready;
+    let types = session.context_types(context).await?;
+    let queue = session.context_queue(id).await?;
+    let (messages, more) = session.matching_page(&filter, "").await?;
+    let dead = session
+        .matching_targets(&filter, &["dead"], "", false)
+        .await?;
+    let left_out = LeftOut::among(&dead);
+    let processed = session.context_claims(id).await?;
     let results = trials.results(&session).await?;
     let trial = results.about(&filter, last_failure(&messages));
-    let next: Option<i64> = context.get("next_position");
     let content = html! {
-        h1 { bdi { (title) } " " small { bdi { (sequence) } ", " (state.to_lowercase()) } }
+        h1 { bdi { (title) } " " small { bdi { (sequence) } ", " (context.state.to_lowercase()) } }
         (banners(&session, sequence).await?)
         (answer(context, &types, &queue))
-        @if let Some(next) = next {
+        @if let Some(next) = context.next_position {
             (positions(next, context, &queue))
         } @else if is_by_arrival(context) {
             (line(&queue, unprocessed))
@@ -282,8 +253,8 @@ pub(crate) async fn context(
             (message_table(&session, &processed).await?)
         }
         p.none {
-            "Started " (time(context.get("created_at"))) " ago"
-            @if let Some(until) = context.get::<_, Option<SystemTime>>("retain_until") {
+            "Started " (time(Some(context.created_at))) " ago"
+            @if let Some(until) = context.retain_until {
                 ", kept until " (fmt_http_date(until))
             }
             "."

@@ -4,11 +4,11 @@ use maud::{Markup, html};
 use tokio_postgres::error::DbError;
 
 use crate::{
-    database::{Filter, Session},
-    layout::{Page, describe, name, time},
+    database::Session,
+    filter::Filter,
+    layout::{Page, describe, time},
     links::on_overview,
     log::Entry,
-    queries::PAUSED,
 };
 
 /// The button that pauses or resumes a consumer. Its name is in the URL, because a browser changes
@@ -31,15 +31,15 @@ pub(crate) fn switch(consumer: &str, is_paused: bool) -> Markup {
 
 /// Says that this consumer is paused or, without a name, which ones are.
 pub(crate) async fn banners(session: &Session, consumer: &str) -> Page {
-    let rows = session.query(PAUSED, &[&consumer]).await?;
+    let pauses = session.paused_consumers(consumer).await?;
     Ok(html! {
-        @for row in &rows {
+        @for pause in &pauses {
             div.banner.paused {
                 p {
-                    strong { (name(row, "consumer")) " has been paused" } " for " (time(row.get("paused_at")))
+                    strong { bdi { (pause.consumer) } " has been paused" } " for " (time(Some(pause.paused_at)))
                     ". It stores new messages, and processes none."
                 }
-                @if session.may_act { (switch(row.get("consumer"), true)) }
+                @if session.may_act { (switch(&pause.consumer, true)) }
             }
         }
     })
@@ -54,7 +54,7 @@ pub(crate) async fn set(session: &Session, action: &'static str, filter: &Filter
     // What the server has said until now is not about this action.
     session.take_warnings();
     let result = session.query(&sql, &[name]).await;
-    let result = result.map(|rows| rows.iter().any(|row| row.get(0)));
+    let result = result.map(|has_changed: Vec<bool>| has_changed == [true]);
     let outcome = match (action, result) {
         (_, Err(error)) => format!("Could not {action} {name}: {}", describe(&error)),
         ("pause", Ok(true)) => format!(

@@ -2,9 +2,11 @@
 
 use maud::{Markup, html};
 use serde_json::Value;
-use tokio_postgres::Row;
 
-use crate::layout::{grouped, name};
+use crate::{
+    layout::grouped,
+    rows::{Context, DeclaredType, Queued},
+};
 
 /// The width and height of a box.
 const BOX: (usize, usize) = (176, 50);
@@ -55,11 +57,10 @@ pub(crate) fn badge(status: &str) -> Markup {
 }
 
 /// Says why a message type or position blocks its context.
-fn reason(message: Option<&Row>) -> String {
-    let error: Option<&str> = message.and_then(|row| row.get("error"));
+fn reason(status: &str, error: Option<&str>) -> String {
     let error = error.and_then(|error| error.lines().next());
     let error = error.map(|error| format!(" ({error})")).unwrap_or_default();
-    match message.map_or("missing", |row| row.get("status")) {
+    match status {
         "dead" => format!("has failed{error}"),
         "retry" => format!("will be retried{error}"),
         "overdue" => format!("can be retried, but no consumer has fetched it{error}"),
@@ -72,79 +73,73 @@ fn reason(message: Option<&Row>) -> String {
 }
 
 /// Returns whether messages of a context wait only for those that have arrived earlier.
-pub(crate) fn is_by_arrival(context: &Row) -> bool {
-    context.get::<_, Option<&str>>("ordering") == Some("arrival")
+pub(crate) fn is_by_arrival(context: &Context) -> bool {
+    context.ordering.as_deref() == Some("arrival")
 }
 
 /// Says what a context waits for.
-pub(crate) fn answer(context: &Row, types: &[Row], queue: &[Row]) -> Markup {
-    let next: Option<i64> = context.get("next_position");
-    let is_waiting = context.get::<_, i64>("waiting") > 0;
-    let is_in = |row: &Row, statuses: &[&str]| statuses.contains(&row.get("status"));
+pub(crate) fn answer(context: &Context, types: &[DeclaredType], queue: &[Queued]) -> Markup {
+    let is_waiting = context.waiting > 0;
+    let why = |message: &Queued| reason(&message.status, message.error.as_deref());
+    let holding = ["leased", "ready", "overdue", "retry", "dead"];
     let mut joint = "; ";
-    let causes: Vec<(String, Option<&Row>)> = if !is_waiting {
-        let open = queue
-            .iter()
-            .filter(|it| is_in(it, &["dead", "retry", "overdue", "ready", "leased"]));
+    // Each has a name and a reason.
+    let causes: Vec<(String, String)> = if !is_waiting {
+        let open = queue.iter().filter(|it| holding.contains(&&*it.status));
         open.take(3)
-            .map(|row| (row.get("message_type"), Some(row)))
+            .map(|it| (it.message_type.clone(), why(it)))
             .collect()
-    } else if let Some(next) = next {
-        let message = queue
-            .iter()
-            .find(|row| row.get::<_, Option<i64>>("position") == Some(next));
-        vec![(format!("position {next}"), message)]
+    } else if let Some(next) = context.next_position {
+        let message = queue.iter().find(|it| it.position == Some(next));
+        vec![(
+            format!("position {next}"),
+            message.map_or_else(|| reason("missing", None), why),
+        )]
     } else if is_by_arrival(context) {
-        let is_skipping = context.get::<_, Option<&str>>("on_failure") == Some("skip");
-        let holding = ["leased", "ready", "overdue", "retry", "dead"];
+        let is_skipping = context.on_failure.as_deref() == Some("skip");
         let holding = &holding[..if is_skipping { 4 } else { 5 }];
-        let first = queue.iter().find(|it| is_in(it, holding));
-        let title = |row: &Row| {
-            let [message_type, key] =
-                ["message_type", "idempotence_id"].map(|it| row.get::<_, &str>(it));
-            format!("{message_type} {key}")
-        };
-        first
-            .map(|row| (title(row), Some(row)))
-            .into_iter()
-            .collect()
+        let first = queue.iter().find(|it| holding.contains(&&*it.status));
+        let title = |it: &Queued| format!("{} {}", it.message_type, it.idempotence_id);
+        Vec::from_iter(first.map(|it| (title(it), why(it))))
     } else {
         let needed = types
             .iter()
-            .filter(|it| it.get("is_needed") && !is_in(it, &["waiting"]));
+            .filter(|it| it.is_needed && it.status != "waiting");
         let links: Vec<_> = types.iter().flat_map(predecessors).collect();
         if needed
             .clone()
-            .all(|row| links.contains(&(row.get("name"), true)))
+            .all(|it| links.contains(&(it.name.clone(), true)))
         {
             joint = " or ";
         }
-        needed.map(|row| (row.get("name"), Some(row))).collect()
+        needed
+            .map(|it| (it.name.clone(), reason(&it.status, it.error.as_deref())))
+            .collect()
     };
     html! {
         p.answer {
             @if causes.is_empty() {
-                @match context.get("state") {
+                @match context.state.as_str() {
                     "OPEN" if is_waiting => "Its messages are queued for the next poll.",
                     "OPEN" => "Nothing is stuck. The next message has not arrived yet.",
                     "CLOSED" => "This context is complete.",
                     _ => "This context expired before it was complete.",
                 }
             } @else if is_waiting { "It waits for " }
-            @for (index, (name, message)) in causes.iter().enumerate() {
+            @for (index, (name, reason)) in causes.iter().enumerate() {
                 @if index > 0 { (joint) }
                 strong { bdi { (name) } } @if is_waiting { ", which " } @else { " " }
-                bdi { (reason(*message)) }
+                bdi { (reason) }
             }
             @if !causes.is_empty() { "." }
         }
-        @if types.iter().any(|it| is_in(it, &["only-claimed"])) { p { (claim_repair()) } }
+        @if types.iter().any(|it| it.status == "only-claimed") { p { (claim_repair()) } }
     }
 }
 
 /// Returns the predecessors in the release condition of a message type, and whether another
 /// predecessor can take their place.
-fn predecessors(row: &Row) -> Vec<(String, bool)> {
+fn predecessors(declared: &DeclaredType) -> Vec<(String, bool)> {
     fn collect(condition: &Value, is_alternative: bool, found: &mut Vec<(String, bool)>) {
         if let Some(name) = condition["predecessor"].as_str() {
             found.push((name.to_owned(), is_alternative));
@@ -155,21 +150,20 @@ fn predecessors(row: &Row) -> Vec<(String, bool)> {
             }
         }
     }
-    let condition: Option<Value> = row.get("condition");
     let mut found = Vec::new();
-    collect(&condition.unwrap_or_default(), false, &mut found);
+    if let Some(condition) = &declared.condition {
+        collect(condition, false, &mut found);
+    }
     found
 }
 
 /// Draws the declared order: a box for each message type, and an arrow from each predecessor. A
 /// long order and one on a narrow screen go from top to bottom.
-pub(crate) fn order(types: &[Row]) -> Markup {
+pub(crate) fn order(types: &[DeclaredType]) -> Markup {
     let mut links = Vec::new();
-    for (to, row) in types.iter().enumerate() {
-        for (name, is_alternative) in predecessors(row) {
-            let from = types
-                .iter()
-                .position(|it| it.get::<_, &str>("name") == name);
+    for (to, declared) in types.iter().enumerate() {
+        for (name, is_alternative) in predecessors(declared) {
+            let from = types.iter().position(|it| it.name == name);
             links.extend(from.map(|from| (from, to, is_alternative)));
         }
     }
@@ -189,7 +183,7 @@ pub(crate) fn order(types: &[Row]) -> Markup {
 
 type Links<'a> = &'a [(usize, usize, bool)];
 
-fn draw(types: &[Row], links: Links<'_>, layers: &[usize], is_vertical: bool) -> Markup {
+fn draw(types: &[DeclaredType], links: Links<'_>, layers: &[usize], is_vertical: bool) -> Markup {
     let turn = |(x, y)| if is_vertical { (y, x) } else { (x, y) };
     let size = |layer| layers.iter().filter(|it| **it == layer).count();
     let length = layers.iter().max().map_or(0, |last| last + 1);
@@ -218,11 +212,10 @@ fn draw(types: &[Row], links: Links<'_>, layers: &[usize], is_vertical: bool) ->
                     let middle = (x1 + x2) / 2;
                     format!("M{x1} {y1}C{middle} {y1} {middle} {y2} {x2} {y2}m-7 -4l7 4l-7 4")
                 };
-                path.(types[from].get::<_, &str>("status")).alternative[is_alternative] d=(path) {}
+                path.(types[from].status).alternative[is_alternative] d=(path) {}
             }
-            @for (index, row) in types.iter().enumerate() {
+            @for (index, DeclaredType { name, status, .. }) in types.iter().enumerate() {
                 @let (x, y) = place(index);
-                @let (name, status): (&str, &str) = (row.get("name"), row.get("status"));
                 @let (sign, word) = describe(status);
                 g.(status) {
                     title { (name) }
@@ -243,26 +236,22 @@ fn shorten(name: &str) -> String {
 }
 
 /// Shows the first unprocessed messages of a context in the order of their arrival.
-pub(crate) fn line(queue: &[Row], unprocessed: i64) -> Markup {
-    let queue = queue
-        .iter()
-        .filter(|it| it.get::<_, &str>("status") != "skipped");
+pub(crate) fn line(queue: &[Queued], unprocessed: i64) -> Markup {
+    let queue = queue.iter().filter(|it| it.status != "skipped");
     let queue: Vec<_> = queue.take(LINE).collect();
     let more = unprocessed - queue.len() as i64;
     html! {
         ol.positions {
-            @for row in queue {
-                @let status: &str = row.get("status");
-                li.(status) { strong.short { (name(row, "idempotence_id")) } (badge(status)) }
+            @for message in queue {
+                li.(message.status) { strong.short { bdi { (message.idempotence_id) } } (badge(&message.status)) }
             }
             @if more > 0 { li.expected { "and " (grouped(more)) " more" } }
         }
     }
 }
 
-/// Reads a column that has the first and the last position of each range.
-fn ranges(context: &Row, column: &str, status: &'static str) -> Vec<(i64, i64, &'static str)> {
-    let bounds: Vec<i64> = context.get(column);
+/// Pairs up the first and the last position of each range.
+fn ranges(bounds: &[i64], status: &'static str) -> Vec<(i64, i64, &'static str)> {
     let ranges = bounds.chunks_exact(2);
     ranges.map(|it| (it[0], it[1], status)).collect()
 }
@@ -285,22 +274,22 @@ fn fill<'a>(
 }
 
 /// Shows the positions of a context in one line: the latest that have passed, and the next ones.
-pub(crate) fn positions(next: i64, context: &Row, queue: &[Row]) -> Markup {
+pub(crate) fn positions(next: i64, context: &Context, queue: &[Queued]) -> Markup {
     let length = |ranges: &[(i64, i64, &str)]| -> i64 {
         ranges.iter().map(|(first, last, _)| last - first + 1).sum()
     };
-    let mut skipped = ranges(context, "skipped", "skipped");
-    let mut ahead = ranges(context, "ahead", "processed");
+    let mut skipped = ranges(&context.skipped, "skipped");
+    let mut ahead = ranges(&context.ahead, "processed");
     // Versions before 0.6.0 did not record the gaps that they skipped. Then too few are processed.
-    let is_known =
-        context.get::<_, i64>("processed") - length(&ahead) >= next - 1 - length(&skipped);
+    let is_known = context.processed - length(&ahead) >= next - 1 - length(&skipped);
     skipped.push((next, next - 1, ""));
     let past = fill(1, skipped, if is_known { "processed" } else { "passed" });
     let (earlier, past) = past.split_at(past.len().saturating_sub(LINE));
-    ahead.extend(queue.iter().filter_map(|row| {
-        let position: i64 = row.get::<_, Option<i64>>("position")?;
-        Some((position, position, row.get("status")))
-    }));
+    ahead.extend(
+        queue
+            .iter()
+            .filter_map(|it| Some((it.position?, it.position?, it.status.as_str()))),
+    );
     let earlier = earlier.last().map(|(_, last, _)| (1, *last, "passed"));
     let line = earlier.into_iter().chain(past.iter().copied());
     html! {

@@ -1,15 +1,17 @@
 //! The table of messages that several pages show, with its buttons.
 
+use std::collections::HashMap;
+
 use maud::{Markup, html};
-use tokio_postgres::Row;
+use tokio_postgres::Error;
 
 use crate::{
     actions::{Action, FORCE, FORCE_IN_ORDER, RETRY, SKIP},
     buttons::{button, retry_anyway},
     database::Session,
-    layout::{Page, awaited, head, name, time},
-    left_out::LeftOut,
+    layout::{Page, awaited, head, time},
     picture::{ONLY_CLAIMED, badge},
+    rows::{Message, Payload},
 };
 
 /// The status and title of each list: the tabs of the messages, and the columns of the overview.
@@ -24,16 +26,16 @@ pub(crate) const LISTS: [(&str, &str); 7] = [
 ];
 
 /// Returns what can be done with a message.
-fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
-    let status = row.get("status");
+fn actions(session: &Session, message: &Message) -> Vec<&'static Action> {
+    let status = message.status.as_str();
     // A retry does not help a message that its sequence still rejects, and nothing else helps one
     // that has only failed. An invalid message can be retried once its type is declared.
-    let useless = if row.get("rejected") {
+    let useless = if message.stays_rejected {
         RETRY.name
     } else {
         FORCE.name
     };
-    let offers_both = status == "waiting" || row.get("rejected") && row.get("invalid");
+    let offers_both = status == "waiting" || message.stays_rejected && message.invalid;
     let is_useful = |it: &&Action| it.name != useless || offers_both;
     let possible = [&RETRY, &FORCE, &SKIP].into_iter();
     let possible = possible.filter(|it| session.may_act && it.statuses.contains(&status));
@@ -41,47 +43,46 @@ fn actions(session: &Session, row: &Row) -> Vec<&'static Action> {
 }
 
 /// Says why a message is still stored.
-fn details(row: &Row, payload: Option<&String>) -> Markup {
+fn details(message: &Message, payload: Option<&String>) -> Markup {
     html! {
-        @if row.get("is_poison") { div.poison { "It has crashed a process." } }
-        @if row.get("lacks_id") { div.poison { "A retry runs it out of order, and a resend runs it again." } }
-        @if row.get("lacks_payload") {
+        @if message.is_poison { div.poison { "It has crashed a process." } }
+        @if message.lacks_id { div.poison { "A retry runs it out of order, and a resend runs it again." } }
+        @if message.lacks_payload {
             div.poison { "No payload is stored. A retry delivers a tombstone, and the real resend is then dropped." }
         }
-        @if let Some(until) = row.get("leased_until") {
+        @if let Some(until) = message.leased_until {
             div { "lease expires " (time(Some(until))) }
-        } @else if let Some(at) = row.get("lease_expired_at") {
+        } @else if let Some(at) = message.lease_expired_at {
             div { "lease expired " (time(Some(at))) " ago: its handler still runs, or no worker polls" }
-        } @else if let Some(waits_for) = row.get("waits_for") {
+        } @else if let Some(waits_for) = &message.waits_for {
             div { "waits for " (awaited(waits_for)) }
         }
-        @for claimed in row.get::<_, Vec<&str>>("claimed_predecessors") {
+        @for claimed in &message.claimed_predecessors {
             div { bdi { (claimed) } " " (ONLY_CLAIMED) }
         }
-        @if row.get::<_, Option<&str>>("error").is_some() { span.short { (name(row, "error")) } }
-        @if let Some(number @ 2..) = row.get::<_, Option<i32>>("attempts") {
-            " " small { (number) " failures" }
-        }
+        @if let Some(error) = &message.error { span.short { bdi { (error) } } }
+        @if message.attempts > 1 { " " small { (message.attempts) " failures" } }
         @if let Some(payload) = payload {
             details { summary { "Payload" } pre { (payload) } }
         }
     }
 }
 
-fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Markup {
-    let target = row.get::<_, Option<&str>>("target").unwrap_or_default();
-    let [message_type, key] = ["message_type", "idempotence_id"].map(|it| row.get::<_, &str>(it));
-    let label = format!("{message_type} {key}");
-    let status = if row.get("invalid") {
+fn message_row(message: &Message, actions: &[&Action], payload: Option<&String>) -> Markup {
+    let target = &message.target;
+    let label = format!("{} {}", message.message_type, message.idempotence_id);
+    let status = if message.invalid {
         "invalid"
     } else {
-        row.get("status")
+        &message.status
     };
+    let is_risky = message.is_poison || message.lacks_id || message.lacks_payload;
+    let context = html! { bdi { (message.context_id.as_deref().unwrap_or_default()) } };
     let title = html! {
-        (name(row, "message_type")) " "
+        bdi { (message.message_type) } " "
         small {
-            (name(row, "idempotence_id"))
-            @if let Some(label) = row.get::<_, Option<&str>>("label") { " · " bdi { (label) } }
+            bdi { (message.idempotence_id) }
+            @if let Some(label) = &message.label { " · " bdi { (label) } }
         }
     };
     html! {
@@ -90,26 +91,26 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
                 @if !actions.is_empty() {
                     input type="checkbox" name="target" value=(target) aria-label={ "Select " (label) };
                 }
-                @match row.get::<_, Option<i64>>("id") {
+                @match message.id {
                     Some(id) => a.short href={ "/messages/" (id) } { (title) },
                     None => span.short { (title) },
                 }
             }
             td data-label="Context" {
-                @if let Some(id) = row.get::<_, Option<i64>>("sequence_instance_id") {
-                    a.short href={ "/contexts/" (id) } { (name(row, "context_id")) }
-                    @if let Some(position) = row.get::<_, Option<i64>>("position") {
+                @if let Some(id) = message.sequence_instance_id {
+                    a.short href={ "/contexts/" (id) } { (context) }
+                    @if let Some(position) = message.position {
                         " " small { "position " (position) }
                     }
-                } @else if row.get::<_, Option<&str>>("context_id").is_some() {
-                    span.short { (name(row, "context_id")) }
+                } @else if message.context_id.is_some() {
+                    span.short { (context) }
                 }
             }
-            td { (badge(status)) @if status != "leased" { " " small { (time(row.get("time"))) } } }
-            td { (details(row, payload)) }
+            td { (badge(status)) @if status != "leased" { " " small { (time(message.time)) } } }
+            td { (details(message, payload)) }
             td.right.actions {
                 @for action in actions {
-                    @if action.name == RETRY.name && (row.get("is_poison") || LeftOut::includes(row)) {
+                    @if action.name == RETRY.name && is_risky {
                         (retry_anyway("it", target, &label))
                     } @else {
                         (button(action, target, &label))
@@ -120,11 +121,22 @@ fn message_row(row: &Row, actions: &[&Action], payload: Option<&String>) -> Mark
     }
 }
 
+/// Returns payloads and headers as text, by message id. They are hidden unless somebody has asked for them.
+async fn payloads(session: &Session, messages: &[Message]) -> Result<HashMap<i64, String>, Error> {
+    if !(session.wants_payloads && session.may_read_payloads) {
+        return Ok(HashMap::new());
+    }
+    let ids = Vec::from_iter(messages.iter().filter_map(|it| it.id));
+    let text = |it: &Payload| format!("{}\n{}", String::from_utf8_lossy(&it.payload), it.headers);
+    let payloads = session.payloads(&ids).await?;
+    Ok(payloads.iter().map(|it| (it.id, text(it))).collect())
+}
+
 /// Lists messages. The buttons below the list are for those that are selected.
-pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
-    let payloads = session.payloads(rows).await?;
-    let payload = |row: &Row| payloads.get(&row.get::<_, Option<i64>>("id")?);
-    let actions: Vec<_> = rows.iter().map(|row| actions(session, row)).collect();
+pub(crate) async fn message_table(session: &Session, messages: &[Message]) -> Page {
+    let payloads = payloads(session, messages).await?;
+    let payload = |message: &Message| payloads.get(&message.id?);
+    let actions: Vec<_> = messages.iter().map(|it| actions(session, it)).collect();
     let has = |action: &Action| actions.iter().flatten().any(|it| it.name == action.name);
     // A single message needs no selection.
     let has_choice = actions.iter().filter(|it| !it.is_empty()).count() > 1;
@@ -132,8 +144,8 @@ pub(crate) async fn message_table(session: &Session, rows: &[Row]) -> Page {
         form method="post" {
             table.messages.single[!has_choice] {
                 (head(&["Message", "Context", "Status", "Details"], &["Actions"]))
-                @for (row, actions) in rows.iter().zip(&actions) {
-                    (message_row(row, actions, payload(row)))
+                @for (message, actions) in messages.iter().zip(&actions) {
+                    (message_row(message, actions, payload(message)))
                 }
             }
             @if has_choice {

@@ -8,13 +8,14 @@ use std::{
 };
 
 use maud::{Markup, html};
-use tokio_postgres::{Error, Row};
+use tokio_postgres::Error;
 
 use crate::{
-    database::{Filter, Session},
+    database::Session,
+    filter::Filter,
     layout::{age, time},
     links::link,
-    queries::{BEFORE_TRIAL, SINCE_TRIAL},
+    rows::{Message, SinceTrial, Tried},
 };
 
 /// An older trial says little about the next retry.
@@ -23,34 +24,7 @@ const LIFETIME: Duration = Duration::from_secs(3600);
 /// How many trials are remembered. The overview has no more cards for errors.
 const REMEMBERED: usize = 20;
 
-/// A message as it was when its trial began.
-#[derive(Clone)]
-pub(crate) struct Tried {
-    pub(crate) id: i64,
-    message_type: String,
-    idempotence_id: String,
-    is_plain: bool,
-    attempts: i32,
-    consumer: String,
-    /// The group of its error.
-    error: String,
-}
-
 impl Tried {
-    pub(crate) async fn read(session: &Session, ids: &[i64]) -> Result<Vec<Self>, Error> {
-        let rows = session.query(BEFORE_TRIAL, &[&ids]).await?;
-        let tried = rows.iter().map(|row| Self {
-            id: row.get("id"),
-            message_type: row.get("message_type"),
-            idempotence_id: row.get("idempotence_id"),
-            is_plain: row.get("is_plain"),
-            attempts: row.get("attempts"),
-            consumer: row.get("name"),
-            error: row.get("error"),
-        });
-        Ok(tried.collect())
-    }
-
     /// Returns whether it had the consumer, the type and the error of a filter.
     fn had_cause(&self, filter: &Filter) -> bool {
         ["", &self.consumer, &self.message_type].contains(&&*filter.name)
@@ -107,24 +81,15 @@ impl Trials {
     /// Looks up what has become of their messages.
     pub(crate) async fn results(&self, session: &Session) -> Result<Results, Error> {
         let trials = self.recent().clone();
-        let (mut types, mut ids, mut are_plain) = (Vec::new(), Vec::new(), Vec::new());
-        for tried in trials.iter().flat_map(|it| &it.messages) {
-            types.push(&tried.message_type);
-            ids.push(&tried.idempotence_id);
-            are_plain.push(tried.is_plain);
-        }
-        let rows = match trials.is_empty() {
+        let tried = Vec::from_iter(trials.iter().flat_map(|it| &it.messages));
+        let since = match tried.is_empty() {
             true => Vec::new(),
-            false => {
-                session
-                    .query(SINCE_TRIAL, &[&types, &ids, &are_plain])
-                    .await?
-            }
+            false => session.since_trial(&tried).await?,
         };
-        let mut rows = rows.iter();
+        let mut since = since.into_iter();
         let results = trials.into_iter().map(|trial| {
-            let messages = trial.messages.iter().zip(&mut rows);
-            let outcomes = messages.map(|(tried, row)| Outcome::of(tried, row));
+            let messages = trial.messages.iter().zip(&mut since);
+            let outcomes = messages.map(|(tried, now)| Outcome::of(tried, now));
             let outcomes = outcomes.collect();
             (trial, outcomes)
         });
@@ -152,24 +117,23 @@ enum Outcome {
 }
 
 impl Outcome {
-    /// The row is that of `SINCE_TRIAL`.
-    fn of(tried: &Tried, row: &Row) -> Self {
+    fn of(tried: &Tried, now: SinceTrial) -> Self {
         let failed = |status| {
-            let error: String = row.get("error");
+            let error = now.error.unwrap_or_default();
             Self::Failed(Failure {
                 is_other_error: error != tried.error,
-                consumer: row.get("name"),
+                consumer: now.consumer.unwrap_or_default(),
                 error,
                 status,
             })
         };
-        match row.get::<_, Option<&str>>("status") {
+        match now.status.as_deref() {
             None => Self::TookEffect,
             Some("skipped") => Self::Skipped,
             Some("dead") => failed("dead"),
-            Some(_) if row.get::<_, i32>("attempts") > tried.attempts => failed("retrying"),
+            Some(_) if now.attempts > Some(tried.attempts) => failed("retrying"),
             Some(_) => Self::NotRun {
-                is_paused: row.get("paused"),
+                is_paused: now.is_paused,
             },
         }
     }
@@ -249,11 +213,9 @@ impl Results {
 }
 
 /// Returns when the newest dead letter in a list of messages has failed.
-pub(crate) fn last_failure(messages: &[Row]) -> Option<SystemTime> {
-    let dead = messages
-        .iter()
-        .filter(|row| row.get::<_, &str>("status") == "dead");
-    dead.map(|row| row.get("time")).max()
+pub(crate) fn last_failure(messages: &[Message]) -> Option<SystemTime> {
+    let dead = messages.iter().filter(|it| it.status == "dead");
+    dead.filter_map(|it| it.time).max()
 }
 
 /// What a trial says about the rest.

@@ -2,15 +2,29 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// Returns the text of each module by its name.
-fn modules() -> BTreeMap<String, String> {
-    let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap();
+use crate::shop;
+
+/// Returns the text of each file of this kind in a folder, by its name without the extension.
+fn files(folder: &str, extension: &str) -> BTreeMap<String, String> {
+    let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(folder)).unwrap();
     let paths = files.map(|it| it.unwrap().path());
-    let paths = paths.filter(|it| it.extension().is_some_and(|it| it == "rs"));
+    let paths = paths.filter(|it| it.extension().is_some_and(|it| it == extension));
     let name = |path: &Path| path.file_stem().unwrap().to_str().unwrap().to_owned();
     paths
         .map(|it| (name(&it), fs::read_to_string(it).unwrap()))
         .collect()
+}
+
+fn modules() -> BTreeMap<String, String> {
+    files("src", "rs")
+}
+
+fn queries() -> BTreeMap<String, String> {
+    files("src/queries", "sql")
+}
+
+fn shared() -> BTreeMap<String, String> {
+    files("src/queries/shared", "sql")
 }
 
 fn words(source: &str) -> impl Iterator<Item = &str> {
@@ -20,7 +34,7 @@ fn words(source: &str) -> impl Iterator<Item = &str> {
 /// Internal objects and encodings can change in any version.
 #[test]
 fn the_source_names_no_internal_object() {
-    for (name, source) in modules() {
+    for (name, source) in [modules(), queries(), shared()].into_iter().flatten() {
         let internal = words(&source).find(|it| it.starts_with("_inbox_") || *it == "chr");
         assert_eq!(internal, None, "{name}");
     }
@@ -41,4 +55,40 @@ fn no_modules_import_each_other() {
         left.remove(&leaf.clone());
     }
     assert!(left.is_empty(), "a cycle is among {:?}", left.keys());
+}
+
+/// Follows the recipe in `queries.rs`.
+#[test]
+fn each_query_runs_as_its_head_says() {
+    let (database, shared, mut queries) = (shop(), shared(), queries());
+    // It needs the extension, which this server lacks.
+    queries.remove("processed_counters").unwrap();
+    for (name, sql) in queries {
+        let head = |label| sql.lines().find_map(|it| it.strip_prefix(label));
+        let follows = head("-- Follows: ").unwrap_or_default().split_whitespace();
+        let before: String = follows
+            .map(|it| &*shared[it.trim_start_matches("shared/").trim_end_matches(".sql")])
+            .collect();
+        let example = head("-- Example: ").unwrap_or("EXECUTE q;");
+        let script = format!("PREPARE q AS {before}{sql}{example}");
+        if let Err(error) = database.observer().batch_execute(&script) {
+            panic!("{name}: {error:?}");
+        }
+    }
+}
+
+/// Otherwise, the buttons of a card would act on other messages than it has counted.
+#[test]
+fn all_queries_group_errors_alike() {
+    let (shared, queries) = (shared(), queries());
+    let expression = |sql: &str, start: &str, end: &str| -> String {
+        let (_, rest) = sql.split_once(start).unwrap();
+        rest.split_once(end).unwrap().0.split_whitespace().collect()
+    };
+    let group = |sql: &str| expression(sql, "left(translate(", ", 200)");
+    for name in ["failure_groups", "first_failure"] {
+        assert_eq!(group(&queries[name]), group(&shared["views"]), "{name}");
+    }
+    let line = |sql: &str| expression(sql, "SELECT coalesce(nullif(split_part(", "''),");
+    assert_eq!(line(&queries["first_failure"]), line(&shared["views"]));
 }

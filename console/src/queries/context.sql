@@ -1,0 +1,17 @@
+-- The context with the id $1. If its next position is missing, `gap_end` is the last one of that gap. `ahead` and
+-- `skipped` have the first and the last position of each range.
+--
+-- Example: EXECUTE q(1);
+
+SELECT s.id, s.sequence_name, s.context_id, s.state, s.created_at, s.retain_until, s.waiting, s.ready, s.failed,
+    s.processed, s.waits_for, s.next_position, t.ordering, t.on_failure,
+    concat_ws('/', s.id, s.state, s.next_position) AS target,
+    ARRAY(SELECT unnest(ARRAY[lower(r), upper(r) - 1]) FROM unnest(s.processed_ahead) AS r) AS ahead,
+    ARRAY(SELECT unnest(ARRAY[lower(r), upper(r) - 1]) FROM unnest(s.skipped_positions) AS r) AS skipped,
+    nullif(least(lower(s.processed_ahead), (
+        SELECT min(m.position) FROM sequenced_message m
+        WHERE m.sequence_instance_id = s.id AND m.position >= s.next_position AND NOT m.rejected)),
+        s.next_position) - 1 AS gap_end
+FROM inbox_sequences s
+LEFT JOIN sequence_type t ON t.name = s.sequence_name
+WHERE s.id = $1;

@@ -1,0 +1,10 @@
+-- How many messages of a filter have each type and error, for the most frequent ones.
+--
+-- Follows: shared/views.sql shared/filter.sql
+-- Example: EXECUTE q('dead', '', '', '', '', 0, '', false);
+
+SELECT m.message_type, m.error_group AS error, count(*) AS messages, max(m.state_changed_at) AS time,
+    count(*) FILTER (WHERE m.is_poison) AS poison, count(*) FILTER (WHERE m.lacks_id) AS without_id,
+    count(*) FILTER (WHERE m.lacks_payload) AS without_payload, min(m.headline) AS example
+FROM matching_message m
+GROUP BY 1, 2 ORDER BY 3 DESC, 1, 2 LIMIT 20;
