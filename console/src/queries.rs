@@ -5,7 +5,7 @@
 //!
 //! What several queries share is in `queries/shared/`. The head of a query names the files that it
 //! follows, and has an example of its parameters. The console sends these files one after the other, and
-//! so can you:
+//! so can you, in `queries/`:
 //!
 //! ```sh
 //! (echo 'PREPARE q AS'; cat shared/views.sql oldest_gaps.sql; echo "EXECUTE q('account');") | psql

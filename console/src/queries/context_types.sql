@@ -6,9 +6,9 @@
 SELECT d.name, d.condition, d.is_needed, m.error,
     CASE
         WHEN m.status IS NOT NULL THEN m.status
-        WHEN EXISTS (
-            SELECT FROM sequenced_message r
-            WHERE r.sequence_instance_id = $2 AND r.state = 'SKIPPED' AND r.message_type = d.name) THEN 'skipped'
+        WHEN d.name IN (
+            SELECT r.message_type FROM sequenced_message r
+            WHERE r.sequence_instance_id = $2 AND r.state = 'SKIPPED') THEN 'skipped'
         WHEN EXISTS (
             SELECT FROM sequential_inbox_idempotence c
             WHERE c.sequence_instance_id = $2 AND c.message_type = d.name

@@ -12,19 +12,19 @@
 -- Example: EXECUTE q('{2, 4}', 'card refused');
 
 , oldest AS (
-    SELECT r.id, least(r.state_changed_at, (r.errors -> -1 ->> 'at')::timestamptz,
-        CASE WHEN r.attempts > jsonb_array_length(r.errors) THEN r.created_at END) AS since
+    SELECT r.id, r.attempts, r.errors, r.created_at, r.state_changed_at,
+        least(r.state_changed_at, (r.errors -> -1 ->> 'at')::timestamptz,
+            CASE WHEN r.attempts > jsonb_array_length(r.errors) THEN r.created_at END) AS since
     FROM sequenced_message r
     WHERE r.id = ANY ($1) AND (r.attempts > 0 OR r.last_error IS NOT NULL)
-    ORDER BY 2, 1 LIMIT 101),
+    ORDER BY since, r.id LIMIT 101),
 
 inspected AS (
     SELECT least(h.first, r.state_changed_at) AS first, r.created_at,
         -- Entries that are no attempts, such as conflicts, also push failures out of a full record.
         r.attempts > CASE WHEN h.entries < 10 THEN h.entries ELSE h.alike END
             AND (h.alike = 0 OR h.oldest_alike = h.entries) AS is_cut
-    FROM (SELECT o.id FROM oldest o ORDER BY o.since, o.id LIMIT 100) AS o
-    JOIN sequenced_message r USING (id)
+    FROM (SELECT * FROM oldest o ORDER BY o.since, o.id LIMIT 100) AS r
     CROSS JOIN LATERAL (
         SELECT jsonb_array_length(r.errors) AS entries, count(*) AS alike, max(f.place) AS oldest_alike,
             min((f.failure ->> 'at')::timestamptz) AS first

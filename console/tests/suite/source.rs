@@ -61,7 +61,7 @@ fn no_modules_import_each_other() {
 #[test]
 fn each_query_runs_as_its_head_says() {
     let (database, shared, mut queries) = (shop(), shared(), queries());
-    // It needs the extension, which this server lacks.
+    // It needs the extension, and this database has `inbox.sql`.
     queries.remove("processed_counters").unwrap();
     for (name, sql) in queries {
         let head = |label| sql.lines().find_map(|it| it.strip_prefix(label));
