@@ -8,7 +8,7 @@
 //! so can you, in `queries/`:
 //!
 //! ```sh
-//! (echo 'PREPARE q AS'; cat shared/views.sql oldest_gaps.sql; echo "EXECUTE q('account');") | psql
+//! (echo 'PREPARE q AS'; cat shared/messages.sql context_queue.sql; echo 'EXECUTE q(1);') | psql
 //! ```
 //!
 //! To get the console's plan, add the `settings` of `database.rs`.
@@ -25,7 +25,8 @@ use crate::{
     },
 };
 
-const VIEWS: &str = include_str!("queries/shared/views.sql");
+const MESSAGES: &str = include_str!("queries/shared/messages.sql");
+const ORDERING: &str = include_str!("queries/shared/ordering.sql");
 const FILTER: &str = include_str!("queries/shared/filter.sql");
 
 /// How many messages or contexts are on one page.
@@ -48,8 +49,13 @@ type Paged = Result<(Vec<Message>, Option<String>), Error>;
 
 /// Queries that follow the shared files.
 impl Session {
-    async fn with_views<T: FromRow>(&self, sql: &str, parameters: Parameters<'_>) -> Rows<T> {
-        self.query(&[VIEWS, sql].concat(), parameters).await
+    async fn with_messages<T: FromRow>(&self, sql: &str, parameters: Parameters<'_>) -> Rows<T> {
+        self.query(&[MESSAGES, sql].concat(), parameters).await
+    }
+
+    async fn with_ordering<T: FromRow>(&self, sql: &str, parameters: Parameters<'_>) -> Rows<T> {
+        self.query(&[MESSAGES, ORDERING, sql].concat(), parameters)
+            .await
     }
 
     async fn with_filter<T: FromRow>(
@@ -73,7 +79,7 @@ impl Session {
             &filter.exact,
         ];
         parameters.extend(more);
-        let sql = [VIEWS, FILTER, sql].concat();
+        let sql = [MESSAGES, FILTER, sql].concat();
         self.query(&sql, &parameters).await
     }
 }
@@ -82,7 +88,7 @@ impl Session {
 impl Session {
     pub(crate) async fn owners(&self) -> Rows<Owner> {
         let sql = include_str!("queries/owners.sql");
-        self.with_views(sql, &[]).await
+        self.with_messages(sql, &[]).await
     }
 
     pub(crate) async fn paused_consumers(&self, consumer: &str) -> Rows<Pause> {
@@ -97,7 +103,7 @@ impl Session {
 
     pub(crate) async fn blocked_contexts(&self) -> Rows<Blocked> {
         let sql = include_str!("queries/blocked_contexts.sql");
-        self.with_views(sql, &[]).await
+        self.with_ordering(sql, &[]).await
     }
 
     pub(crate) async fn failure_groups(
@@ -106,13 +112,13 @@ impl Session {
         (consumers, errors): (Vec<&str>, Vec<&str>),
     ) -> Rows<FailureGroup> {
         let sql = include_str!("queries/failure_groups.sql");
-        self.with_views(sql, &[&by_error, &consumers, &errors])
+        self.with_messages(sql, &[&by_error, &consumers, &errors])
             .await
     }
 
     pub(crate) async fn retryable_message(&self, ids: &[i64]) -> Result<Option<i64>, Error> {
         let sql = include_str!("queries/retryable_message.sql");
-        Ok(self.with_views(sql, &[&ids, &CHECKED]).await?.pop())
+        Ok(self.with_ordering(sql, &[&ids, &CHECKED]).await?.pop())
     }
 
     pub(crate) async fn first_failure(
@@ -121,7 +127,7 @@ impl Session {
         error: &str,
     ) -> Result<Option<FirstFailure>, Error> {
         let sql = include_str!("queries/first_failure.sql");
-        Ok(self.with_views(sql, &[&ids, &error]).await?.pop())
+        Ok(self.with_messages(sql, &[&ids, &error]).await?.pop())
     }
 }
 
@@ -187,13 +193,13 @@ impl Session {
     pub(crate) async fn context_types(&self, context: &Context) -> Rows<DeclaredType> {
         let sql = include_str!("queries/context_types.sql");
         let (sequence, waits_for) = (&context.sequence_name, &context.waits_for);
-        self.with_views(sql, &[sequence, &context.id, waits_for])
+        self.with_ordering(sql, &[sequence, &context.id, waits_for])
             .await
     }
 
     pub(crate) async fn context_queue(&self, id: i64) -> Rows<Queued> {
         let sql = include_str!("queries/context_queue.sql");
-        self.with_views(sql, &[&id]).await
+        self.with_messages(sql, &[&id]).await
     }
 
     pub(crate) async fn context_claims(&self, id: i64) -> Rows<Message> {
@@ -207,7 +213,7 @@ impl Session {
 impl Session {
     pub(crate) async fn listed_messages(&self, ids: &[i64]) -> Rows<Message> {
         let sql = include_str!("queries/listed_messages.sql");
-        self.with_views(sql, &[&ids]).await
+        self.with_ordering(sql, &[&ids]).await
     }
 
     pub(crate) async fn payloads(&self, ids: &[i64]) -> Rows<Payload> {
@@ -287,17 +293,17 @@ impl Session {
 impl Session {
     pub(crate) async fn oldest_gaps(&self, sequence: &str) -> Rows<String> {
         let sql = include_str!("queries/oldest_gaps.sql");
-        self.with_views(sql, &[&sequence]).await
+        self.with_ordering(sql, &[&sequence]).await
     }
 
     pub(crate) async fn rejected_in_order(&self, ids: &[i64]) -> Rows<i64> {
         let sql = include_str!("queries/rejected_in_order.sql");
-        self.with_views(sql, &[&ids]).await
+        self.with_ordering(sql, &[&ids]).await
     }
 
     pub(crate) async fn prepare_force_in_order(&self) -> Result<Statement, Error> {
         let sql = include_str!("queries/force_in_order.sql");
-        self.prepare(&[VIEWS, sql].concat()).await
+        self.prepare(&[MESSAGES, ORDERING, sql].concat()).await
     }
 
     /// Prepares the call of the function `inbox_{name}` for a message or an instance.
@@ -332,7 +338,7 @@ impl Session {
 
     pub(crate) async fn before_trial(&self, ids: &[i64]) -> Rows<Tried> {
         let sql = include_str!("queries/before_trial.sql");
-        self.with_views(sql, &[&ids]).await
+        self.with_messages(sql, &[&ids]).await
     }
 
     pub(crate) async fn since_trial(&self, messages: &[&Tried]) -> Rows<SinceTrial> {
@@ -340,6 +346,6 @@ impl Session {
         let types = Vec::from_iter(messages.iter().map(|it| &it.message_type));
         let ids = Vec::from_iter(messages.iter().map(|it| &it.idempotence_id));
         let are_plain = Vec::from_iter(messages.iter().map(|it| it.is_plain));
-        self.with_views(sql, &[&types, &ids, &are_plain]).await
+        self.with_messages(sql, &[&types, &ids, &are_plain]).await
     }
 }

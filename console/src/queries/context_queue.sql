@@ -1,6 +1,6 @@
 -- The next messages of the context $1, in their order.
 --
--- Follows: shared/views.sql
+-- Follows: shared/messages.sql
 -- Example: EXECUTE q(1);
 
 SELECT r.position, r.message_type, r.idempotence_id, left(r.last_error, 500) AS error,

@@ -1,6 +1,6 @@
 -- The declared message types of the sequence $1, each with its status in the context $2, which waits for the types $3.
 --
--- Follows: shared/views.sql
+-- Follows: shared/messages.sql shared/ordering.sql
 -- Example: EXECUTE q('order', 1, '{order.paid}');
 
 SELECT d.name, d.condition, d.is_needed, m.error,

@@ -1,7 +1,7 @@
 -- A page and one more of the contexts that have exactly the id $7, or store a message that has it. The first $9 are
 -- skipped.
 --
--- Follows: shared/views.sql shared/filter.sql
+-- Follows: shared/messages.sql shared/filter.sql
 -- Example: EXECUTE q('', '', '', '', '', 0, 'paid-4711', true, 0);
 
 SELECT f.id

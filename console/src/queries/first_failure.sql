@@ -8,7 +8,7 @@
 -- * Grouping an error is slow, so only the 100 messages that failed first are read. The oldest failure of the next one,
 --   whatever its error, is the limit for all others.
 --
--- Follows: shared/views.sql
+-- Follows: shared/messages.sql
 -- Example: EXECUTE q('{2, 4}', 'card refused');
 
 , oldest AS (

@@ -1,6 +1,6 @@
 -- What a list shows of the stored messages with the ids $1, in their order.
 --
--- Follows: shared/views.sql
+-- Follows: shared/messages.sql shared/ordering.sql
 -- Example: EXECUTE q('{4, 2}');
 
 SELECT m.id, m.message_type, m.idempotence_id, left(nullif(m.type, m.message_type), 500) AS label,

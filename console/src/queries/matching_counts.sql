@@ -1,6 +1,6 @@
 -- How many messages of a filter have each type and status.
 --
--- Follows: shared/views.sql shared/filter.sql
+-- Follows: shared/messages.sql shared/filter.sql
 -- Example: EXECUTE q('', '', 'order', '', '', 0, '', false);
 
 SELECT m.message_type, m.shown_status AS status, m.flag, count(*) AS messages,

@@ -1,6 +1,6 @@
 -- How many messages of a filter have each type and error, for the most frequent ones.
 --
--- Follows: shared/views.sql shared/filter.sql
+-- Follows: shared/messages.sql shared/filter.sql
 -- Example: EXECUTE q('dead', '', '', '', '', 0, '', false);
 
 SELECT m.message_type, m.error_group AS error, count(*) AS messages, max(m.state_changed_at) AS time,

@@ -4,7 +4,7 @@
 -- $10  a Unix time, or ''. Messages that have changed after it are left out
 -- $11  whether this is a trial, which leaves out poison messages
 --
--- Follows: shared/views.sql shared/filter.sql
+-- Follows: shared/messages.sql shared/filter.sql
 -- Example: EXECUTE q('', '', 'billing', '', 'card refused', 0, '', false, '{dead}', '', false);
 
 SELECT m.target, m.lacks_id, m.lacks_payload

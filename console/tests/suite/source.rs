@@ -87,8 +87,8 @@ fn all_queries_group_errors_alike() {
     };
     let group = |sql: &str| expression(sql, "left(translate(", ", 200)");
     for name in ["failure_groups", "first_failure"] {
-        assert_eq!(group(&queries[name]), group(&shared["views"]), "{name}");
+        assert_eq!(group(&queries[name]), group(&shared["messages"]), "{name}");
     }
     let line = |sql: &str| expression(sql, "SELECT coalesce(nullif(split_part(", "''),");
-    assert_eq!(line(&queries["first_failure"]), line(&shared["views"]));
+    assert_eq!(line(&queries["first_failure"]), line(&shared["messages"]));
 }

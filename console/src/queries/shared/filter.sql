@@ -1,4 +1,4 @@
--- What a filter selects. This follows views.sql, and a query that follows both has its own parameters from $9 on.
+-- What a filter selects. This follows messages.sql, and a query that follows both has its own parameters from $9 on.
 -- An empty text or a zero stands for all.
 --
 -- $1  a status, or a flag
