@@ -270,6 +270,9 @@ fn without_errors(
             Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error),
             // With `auto.offset.reset=error`, librdkafka never fetches that partition again.
             Err(error @ KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)) => {
+                warn!(
+                    "a partition has no valid offset: compare the group's offsets with the partitions' first ones"
+                );
                 return Err(error);
             }
             Err(_) => {}

@@ -47,6 +47,7 @@ impl<C: ClientContext> ClientContext for Logging<C> {
         let consumer = &*self.consumer;
         match level {
             _ if self.is_rdkafka_heard => {}
+            _ if facility == "FAIL" => {} // `error` gets the same text
             Level::Notice | Level::Info | Level::Debug => {
                 debug!(target: "librdkafka", consumer, facility, "{text}");
             }

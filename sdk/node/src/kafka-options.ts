@@ -39,7 +39,9 @@ export function checkedOptions(options: KafkaOptions): CheckedOptions {
   const { fallbackMode = "earliest" } = options;
   if (!["earliest", "latest", "fail"].includes(fallbackMode)) throw new RangeError('fallbackMode must be "earliest", "latest" or "fail"');
   // An empty variable that is split at its commas gives [""].
-  if (String(options.bootstrapBrokers ?? "").trim() === "") throw new RangeError("the Kafka option bootstrapBrokers must name a broker");
+  if ([options.bootstrapBrokers ?? []].flat().every((it) => typeof it === "string" && it.trim() === "")) {
+    throw new RangeError("the Kafka option bootstrapBrokers must name a broker");
+  }
   // The client decodes a whole fetch at once, by default up to 50 MiB. After a rebalance, it waits for the running fetch.
   const { maxBytes = 2 ** 20, maxWaitTime = 500 } = options;
   // The request to leave can wait behind one to join, for as long as a rebalance takes.

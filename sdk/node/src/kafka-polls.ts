@@ -28,6 +28,7 @@ export class Polls {
   readonly #settings: Settings;
   readonly #identify: Identify | undefined;
   readonly #cancelled = new AbortController();
+  readonly #loggedClasses = new Set<string>();
   #isProcessing = false;
   /** Fires when the running call of `identify` outlives the lease. */
   #watch: NodeJS.Timeout | undefined;
@@ -57,7 +58,7 @@ export class Polls {
       const place = placeOf(record);
       const read = messageOf(record, place);
       const message = identify
-        ? await this.#repeat(`identify for the record ${place}`, stop, () => this.#identified(read, place, identify), framesOf)
+        ? await this.#repeat(`identify for the record ${place}`, stop, () => this.#identified(read, place, identify), this.#newFrames)
         : this.#warnWithoutId(read, place);
       if (message === undefined) return false;
       messages.push(message);
@@ -79,7 +80,7 @@ export class Polls {
     } catch (error) {
       const decision = decisionOf(error);
       if (decision ? !(decision instanceof Permanent) : !isBadContent(error)) throw error;
-      warn(this.#settings, `identify has refused the record ${place} with ${classOf(error)}${framesOf(error)}`);
+      warn(this.#settings, `identify has refused the record ${place} with ${classOf(error)}${this.#newFrames(error)}`);
       // The inbox recognizes a message without an id by its content and headers, and the error's text may vary.
       const { payload, messageKey, headers } = message;
       return { id: null, payload, messageKey, headers: { ...headers, identity_error: classOf(error) } };
@@ -88,6 +89,13 @@ export class Polls {
     }
     throw wrongType("the result of identify", "a message", result); // a missing `return` must not dead-letter a whole topic
   }
+
+  /** A bug in `identify` fails for each record, so each class of error gets only one stack. */
+  readonly #newFrames = (error: unknown): string => {
+    if (this.#loggedClasses.has(classOf(error))) return "";
+    this.#loggedClasses.add(classOf(error));
+    return framesOf(error);
+  };
 
   #warnWithoutId(message: Delivery, place: string): Delivery {
     if (!Object(message.id).length) warn(this.#settings, `the record ${place} has no id: check its header \`id\`, or identify`);

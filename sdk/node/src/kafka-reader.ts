@@ -169,7 +169,9 @@ export class Reader {
 
   /** With the classic group protocol, only a rejoin of the group's leader assigns added partitions. */
   async #rejoinIfGrown(): Promise<void> {
-    const metadata = await this.#kafka.metadata({ topics: this.#topics.dealt });
+    // If another member's topic is deleted, that must not end this member's stream.
+    const own = (): Promise<Kafka.ClusterMetadata> => this.#kafka.metadata({ topics: [...this.#topics.names] });
+    const metadata = await this.#kafka.metadata({ topics: this.#topics.dealt }).catch(own);
     if (!this.#topics.haveGrown(metadata) || this.#interruption.signal.aborted) return;
     this.#topics.noteDealt(metadata);
     await this.#kafka.joinGroup({});

@@ -45,6 +45,8 @@ test("the call needs a broker", async () => {
     const call = consume(billing(book), { ...options, bootstrapBrokers } as KafkaOptions, ["orders"], { signal: AbortSignal.abort() });
     await assert.rejects(call, /bootstrapBrokers must name a broker/);
   }
+  const fromToml = Object.assign(Object.create(null), { host: "broker.invalid", port: 9092 });
+  await consume(billing(book), { ...options, bootstrapBrokers: [fromToml] }, ["orders"], { signal: AbortSignal.abort() });
 });
 
 test("each partition goes to one member that reads its topic, in turns", () => {
@@ -113,7 +115,7 @@ test("bad content makes one dead letter, and the other records run", async () =>
   assert.equal((await ledger()).length, badContent.length);
   assert.doesNotMatch(logger.lines.join(), /secret/);
   for (const [offset, [name]] of badContent.entries()) {
-    assert(logger.lines.some((it) => it.startsWith(`billing: identify has refused the record orders-3@${offset} with ${name}\n    at `)));
+    assert(logger.lines.some((it) => it.startsWith(`billing: identify has refused the record orders-3@${offset} with ${name}`)));
   }
 });
 

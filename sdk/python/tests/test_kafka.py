@@ -280,7 +280,7 @@ def test_only_the_identity_of_the_result_counts() -> None:
         return Message(b"\xff", None, b"other", type="placed", position=3)
 
     expected = replace(RECORD, id=r"\xff", context=None, type="placed", position=3)
-    assert finish(identified("billing", RECORD, identify, False)) == expected
+    assert finish(identified("billing", RECORD, identify, False, logged=set())) == expected
     assert RECORD.headers
 
 
@@ -303,7 +303,7 @@ def fail(error: Exception, cause: Exception | None = None, context: Exception | 
 def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
     headers = {"kafka_record": "topic-0@0", "identity_error": kind}
     expected = Message(None, payload=b"{}", message_key=b"key", headers=headers)
-    assert finish(identified("billing", RECORD, identify, False)) == expected
+    assert finish(identified("billing", RECORD, identify, False, logged=set())) == expected
 
 
 @mark.parametrize(("identify", "kind"), [
@@ -318,4 +318,4 @@ def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
 ])
 def test_no_other_error_makes_a_dead_letter(identify: Any, kind: type[Exception]) -> None:
     with raises(kind):
-        finish(identified("billing", RECORD, identify, False))
+        finish(identified("billing", RECORD, identify, False, logged=set()))

@@ -43,9 +43,12 @@ fn follow(language: Language, class: &str) {
 }
 
 fn names_the_bug(world: &mut World, language: Language, class: &str) {
+    world
+        .topic
+        .send(None, None, Some(r#"{"really": "malformed"}"#));
     send(&mut world.topic, "secret", 30);
     world.settle();
-    assert_eq!(dead_letters(world), 30);
+    assert_eq!(dead_letters(world), 31);
     let log = world.instances[0].log();
     let record = record_of(world, "secret-7");
     let mut lines = log.lines().filter(|it| it.contains("identify has refused"));
@@ -55,7 +58,7 @@ fn names_the_bug(world: &mut World, language: Language, class: &str) {
         Language::Python => Some(", in identify\n"),
         Language::Node => Some(" at identify ("),
     };
-    assert!(frame.is_none_or(|it| log.contains(it)));
+    assert!(frame.is_none_or(|it| log.matches(it).count() == 1));
     assert!(!log.contains("secret"));
 }
 
@@ -98,9 +101,13 @@ fn the_recipe_repairs_it(world: &mut World) {
     world.execute("SELECT inbox.inbox_record_failure('orders', 'other', payload_text => '', max_attempts => 1)");
     world.execute("SET search_path = public, inbox");
     let page = include_str!("../../../../docs/operating.md");
-    world.execute(&block(page, "### After a bug in identify", "sql"));
+    let malformed = record_of(world, "malformed");
+    assert!(world.instances[0].log().contains(&malformed));
+    world.execute(
+        &block(page, "### After a bug in identify", "sql").replace("orders-3@17", &malformed),
+    );
     world.settle();
-    assert_eq!((dead_letters(world), effects(world, "secret")), (1, 30));
+    assert_eq!((dead_letters(world), effects(world, "secret")), (2, 30));
 }
 
 fn a_slow_handler_is_no_stall(world: &mut World) {

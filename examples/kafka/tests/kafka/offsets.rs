@@ -89,7 +89,10 @@ fn ends_if_it_may_not_skip(world: &mut World, language: Language) {
         Language::Node => ("fail", "OFFSET_OUT_OF_RANGE"),
     };
     set_fallback(world, language, fallback);
-    assert!(world.log_of_failed_run().contains(error));
+    let log = world.log_of_failed_run();
+    assert!(log.contains(error));
+    let partition = format!("in the partition {}-", world.settings.database);
+    assert!(!matches!(language, Language::Python) || log.contains(&partition));
     world.settings.options = None;
 }
 

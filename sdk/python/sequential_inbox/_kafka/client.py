@@ -34,9 +34,12 @@ class Client:
         """Waits for one record, and adds those that have already arrived."""
         first = self.kafka.poll(POLL_SECONDS)
         events = [] if first is None else [first, *self.kafka.consume(size - 1, timeout=0)]
-        for error in (error for it in events if (error := it.error()) is not None):
+        for event, error in ((it, error) for it in events if (error := it.error()) is not None):
             if error.code() in FATAL:
-                raise confluent_kafka.KafkaException(error)
+                failure = confluent_kafka.KafkaException(error)
+                if event.topic():
+                    failure.add_note(f"in the partition {event.topic()}-{event.partition()}")
+                raise failure
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
         self.records = [it for it in events if it.error() is None]
         return [read(it) for it in self.records]

@@ -44,8 +44,8 @@ OUTAGES = {
 log = logging.getLogger("sequential_inbox")
 
 
-async def identified(consumer: str, message: Message, identify: Identify, can_await: bool) -> Message:
-    """Raises if the record must be repeated."""
+async def identified(consumer: str, message: Message, identify: Identify, can_await: bool, logged: set[str]) -> Message:
+    """Raises if the record must be repeated. A bug fails for each record, so the kinds of error in `logged` get no stack."""
     try:
         result = identify(fresh(message))
         if can_await and inspect.isawaitable(result):
@@ -55,7 +55,10 @@ async def identified(consumer: str, message: Message, identify: Identify, can_aw
     except Exception as error:
         if not is_bad_content(error):
             raise
-        log.warning("%s: identify has refused the record %s with %s\n%s", consumer, place(message), *kind_and_stack(error))
+        kind, stack = kind_and_stack(error)
+        detail = kind if kind in logged else f"{kind}\n{stack}"
+        logged.add(kind)
+        log.warning("%s: identify has refused the record %s with %s", consumer, place(message), detail)
         return unidentified(message, error)
     raise wrong_type("the result of identify", "a Message", result)  # a bug must not dead-letter a whole topic
 

@@ -44,6 +44,7 @@ class Service:
         self.watch = Watch(consumer)
         self.stopping = self.style.event()
         self.errors: list[BaseException] = []
+        self.logged_kinds: set[str] = set()
 
     async def run(self, given: Event | None) -> None:
         with (
@@ -127,7 +128,8 @@ class Service:
 
     async def identified(self, message: Message, identify: Identify) -> Message:
         async def attempt() -> Message:
-            return await self.watch.during(place(message), identified(self.consumer.name, message, identify, self.is_async))
+            call = identified(self.consumer.name, message, identify, self.is_async, self.logged_kinds)
+            return await self.watch.during(place(message), call)
 
         return await self.repeat(f"identify for the record {place(message)}", attempt, is_inbox_call=False)
 
