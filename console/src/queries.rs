@@ -47,14 +47,21 @@ const ERROR: i32 = 50_000;
 /// A page of messages and, if there are more, the place after which the next page starts.
 type Paged = Result<(Vec<Message>, Option<String>), Error>;
 
+/// Puts a query behind its shared files. `pg_stat_activity` shows only the start of a statement, so the first line of
+/// the query's head, which says what it answers, also goes before them.
+fn following(shared: &[&str], sql: &str) -> String {
+    let title = sql.lines().next().unwrap_or_default();
+    format!("{title}\n{}{sql}", shared.concat())
+}
+
 /// Queries that follow the shared files.
 impl Session {
     async fn with_messages<T: FromRow>(&self, sql: &str, parameters: Parameters<'_>) -> Rows<T> {
-        self.query(&[MESSAGES, sql].concat(), parameters).await
+        self.query(&following(&[MESSAGES], sql), parameters).await
     }
 
     async fn with_ordering<T: FromRow>(&self, sql: &str, parameters: Parameters<'_>) -> Rows<T> {
-        self.query(&[MESSAGES, ORDERING, sql].concat(), parameters)
+        self.query(&following(&[MESSAGES, ORDERING], sql), parameters)
             .await
     }
 
@@ -79,7 +86,7 @@ impl Session {
             &filter.exact,
         ];
         parameters.extend(more);
-        let sql = [MESSAGES, FILTER, sql].concat();
+        let sql = following(&[MESSAGES, FILTER], sql);
         self.query(&sql, &parameters).await
     }
 }
@@ -303,7 +310,7 @@ impl Session {
 
     pub(crate) async fn prepare_force_in_order(&self) -> Result<Statement, Error> {
         let sql = include_str!("queries/force_in_order.sql");
-        self.prepare(&[MESSAGES, ORDERING, sql].concat()).await
+        self.prepare(&following(&[MESSAGES, ORDERING], sql)).await
     }
 
     /// Prepares the call of the function `inbox_{name}` for a message or an instance.

@@ -108,6 +108,7 @@ fn quoted_values_and_addresses_do_not_split_a_group() {
             r#"Post "https://a/y": refused"#,
         ],
         &[r#"Post "https://a/x": timeout"#],
+        &["no user “ann”", "no user “bob”", "no user ‘cy’"],
         &[&long("ann"), &long("a much longer name")],
         &[&endless("ab"), &endless("cd")],
         // These quotes hold the error itself.

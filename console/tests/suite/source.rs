@@ -1,8 +1,10 @@
 //! Rules for the console's own code.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path, thread};
 
-use crate::shop;
+use inbox_test_support::{inbox::Session, wait_for};
+
+use crate::{Console, shop};
 
 /// Returns the text of each file of this kind in a folder, by its name without the extension.
 fn files(folder: &str, extension: &str) -> BTreeMap<String, String> {
@@ -91,4 +93,24 @@ fn all_queries_group_errors_alike() {
     }
     let line = |sql: &str| expression(sql, "SELECT coalesce(nullif(split_part(", "''),");
     assert_eq!(line(&queries["first_failure"]), line(&shared["messages"]));
+}
+
+#[test]
+fn pg_stat_activity_says_which_query_waits() {
+    let database = shop();
+    let console = Console::new(&database, &[]);
+    let mut blocker = Session::new(&database);
+    blocker.run("BEGIN; LOCK sequenced_message");
+    let waiting = "SELECT min(query) FROM pg_stat_activity
+        WHERE wait_event_type = 'Lock' AND datname = current_database()";
+    let shown: String = thread::scope(|scope| {
+        scope.spawn(|| console.get("/messages/2"));
+        let shown = wait_for("the page's query", || database.value(waiting));
+        blocker.run("COMMIT");
+        shown
+    });
+    assert_eq!(
+        shown.lines().next(),
+        queries()["listed_messages"].lines().next()
+    );
 }

@@ -22,7 +22,9 @@ WITH error_pattern AS NOT MATERIALIZED (
 
         -- The parts of an error that differ from message to message.
         -- A quoted text. It may have lost its end, and an apostrophe is no quote.
-        $re$\Y"[^"_]*("\Y|$)|\Y'([^'_]|\y'\y)*('\Y|$)|\Y`[^`_]*`\Y|“[^”_]*”|‘[^’_]*’$re$
+        $re$\Y"[^"_]*("\Y|$)|\Y'([^'_]|\y'\y)*('\Y|$)|\Y`[^`_]*`\Y$re$
+            -- The same in curly quotes. As characters, they would make each query fail in a LATIN1 database.
+            || $re$|\u201c[^\u201d_]*\u201d|\u2018[^\u2019_]*\u2019$re$
             -- An email address.
             || $re$|\m[[:alnum:].+\n-]+@[[:alnum:].-]*[[:alnum:]]$re$
             -- A word with a digit, such as an id or a time.
