@@ -47,8 +47,8 @@ const ERROR: i32 = 50_000;
 /// A page of messages and, if there are more, the place after which the next page starts.
 type Paged = Result<(Vec<Message>, Option<String>), Error>;
 
-/// Puts a query behind its shared files. `pg_stat_activity` shows only the start of a statement, so the first line of
-/// the query's head, which says what it answers, also goes before them.
+/// Puts a query behind its shared files. Its first line, a comment on what it answers, is repeated at the top,
+/// because `pg_stat_activity` shows only the start of a statement.
 fn following(shared: &[&str], sql: &str) -> String {
     let title = sql.lines().next().unwrap_or_default();
     format!("{title}\n{}{sql}", shared.concat())
