@@ -23,8 +23,12 @@ WITH error_pattern AS NOT MATERIALIZED (
         -- The parts of an error that differ from message to message.
         -- A quoted text. It may have lost its end, and an apostrophe is no quote.
         $re$\Y"[^"_]*("\Y|$)|\Y'([^'_]|\y'\y)*('\Y|$)|\Y`[^`_]*`\Y$re$
-            -- The same in curly quotes. As characters, they would make each query fail in a LATIN1 database.
-            || $re$|\u201c[^\u201d_]*\u201d|\u2018[^\u2019_]*\u2019$re$
+            -- The same in double and single curly quotes, if the encoding has them. They are bytes of UTF-8 here: a
+            -- LATIN1 database refuses a statement with the characters, and Unicode escapes match only in UTF-8.
+            || (SELECT CASE WHEN getdatabaseencoding() ~ 'UTF8|SQL_ASCII|WIN125|WIN874|EUC'
+                THEN convert_from($re$|\342\200\234[^\342\200\235_]*\342\200\235$re$, 'UTF8')
+                    || convert_from($re$|\342\200\230[^\342\200\231_]*\342\200\231$re$, 'UTF8')
+                ELSE '' END)
             -- An email address.
             || $re$|\m[[:alnum:].+\n-]+@[[:alnum:].-]*[[:alnum:]]$re$
             -- A word with a digit, such as an id or a time.
