@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.14.0
-commit=80359f8615fdfc3b2d298b0de6183689389c33c6
+version=0.15.0
+commit=ccbedb1d5bd6d040b55e27c635a0fe51c67519a6
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade
