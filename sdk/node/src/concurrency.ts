@@ -4,11 +4,10 @@ import type { Pool } from "pg";
 import { MIN_BATCH } from "./batch-size.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import type { Job } from "./message.js";
-import { Permits } from "./permits.js";
+import { Caller } from "./permits.js";
 import type { Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
 import { isRefusedConnection } from "./transaction.js";
-import { Turns } from "./turns.js";
 
 /** A job, and its place in the call. */
 interface Entry {
@@ -19,15 +18,14 @@ interface Entry {
 /** After an error, no further transaction starts, and the call rejects when the running ones have ended. */
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
-  const turns = new Turns(pool, settings, { maySkip: settings.concurrency === 1 });
-  const { permits } = turns;
+  const caller = new Caller(pool, settings, { mayGoWithout: settings.concurrency === 1 });
   // The savepoints of two tasks would alternate on a test's connection.
-  const concurrency = permits === Permits.unlimited || settings.testPool ? 1 : settings.concurrency;
+  const concurrency = settings.testPool || !caller.needsPermits ? 1 : settings.concurrency;
   // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
-  const runsInTurn = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
-  const groups = runsInTurn ? [entries] : groupsOf(entries);
+  const isSequential = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
+  const groups = isSequential ? [entries] : groupsOf(entries);
   const worthwhile = settings.isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity;
-  const tasks = Math.min(concurrency, worthwhile, groups.length, permits.total);
+  const tasks = Math.min(concurrency, worthwhile, groups.length, caller.totalPermits);
   // What is left of shares between their transactions. Merged with other groups, the parts of a search would get mixed.
   const begun: Entry[][] = [];
   const outcomes: Outcome[] = [];
@@ -51,7 +49,7 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
     const share = begun.pop() ?? takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
     if (share.length === 0 || errors.length > 0) return false;
     try {
-      const next = await turns.note(processNext(share, isOnlyTask));
+      const next = await caller.note(processNext(share, isOnlyTask));
       for (const outcome of next) outcomes[share.shift()!.index] = outcome;
       unfinished -= next.length;
       return true;
@@ -67,12 +65,12 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
   const hasWork = (): boolean => begun.length + groups.length > 0 && errors.length === 0;
 
   async function runTask(): Promise<void> {
-    while (hasWork()) if (!(await turns.tryRun(() => step(false), finished.signal))) return;
+    while (hasWork()) if (!(await caller.tryRun(() => step(false), finished.signal))) return;
   }
 
   if (tasks > 1) await Promise.all(Array.from({ length: tasks }, runTask));
-  // The only task also gets what the others have left behind, because they got no turn or no connection.
-  while (hasWork()) if (!(await turns.run(() => step(true)))) break;
+  // The only task also gets what the others have left behind, because they got no permit or no connection.
+  while (hasWork()) if (!(await caller.run(() => step(true)))) break;
   if (errors.length > 0) throw errors[0];
   return outcomes;
 }

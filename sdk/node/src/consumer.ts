@@ -10,13 +10,12 @@ import { logLostConnections, warnOfTestPool } from "./log.js";
 import { jobOf, type Delivery, type Job, type Message } from "./message.js";
 import { reserveName } from "./names.js";
 import { originalOf } from "./orms.js";
-import { Permits } from "./permits.js";
+import { Caller, limitPool } from "./permits.js";
 import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./policy.js";
 import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
 import { outsideOfTraces } from "./telemetry.js";
 import type { Database } from "./transaction.js";
-import { Turns } from "./turns.js";
 import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
@@ -61,7 +60,7 @@ export class Consumer {
     this.#runner = new Runner(handleList ?? ((db, [only], signal) => handle(db, only!, signal)), this.#settings);
     this.#processor = this.#newProcessor(MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
-    if (this.#settings.concurrency > 1) Permits.limit(pool);
+    if (this.#settings.concurrency > 1) limitPool(pool);
     logLostConnections(pool, logger);
     if (testPool) warnOfTestPool(this.#settings);
   }
@@ -71,15 +70,15 @@ export class Consumer {
     const job = this.#jobOf(delivery);
     const ofWorkers = this.#lent.get(job.message.messageId);
     if (ofWorkers) return ofWorkers.process(job);
-    const turns = new Turns(this.#database.pool, this.#settings, { maySkip: true });
-    const outcome = await turns.run(() => turns.note(this.#processor.process(job)));
+    const caller = new Caller(this.#database.pool, this.#settings, { mayGoWithout: true });
+    const outcome = await caller.run(() => caller.note(this.#processor.process(job)));
     await this.#considerWorkers([outcome]);
     return outcome;
   }
 
   /**
-   * Returns what process() would return for each message in turn, but up to `batchSize` of them share a transaction,
-   * and up to `concurrency` contexts run at once. Acknowledge all if this resolves. If it rejects, repeat all.
+   * Returns what process() would return for one message after the other, but up to `batchSize` of them share a
+   * transaction, and up to `concurrency` contexts run at once. Acknowledge all if this resolves. If it rejects, repeat all.
    */
   async processBatch(deliveries: readonly Delivery[]): Promise<Outcome[]> {
     if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
@@ -113,8 +112,8 @@ export class Consumer {
   /**
    * Processes stored messages until `stop` is aborted, by default at SIGTERM or Ctrl-C. Running handlers then finish.
    * The pool needs a connection for each of the `concurrency` handlers, beside those of process() and put(). If one
-   * of its consumers has the option `concurrency`, workers and contexts instead take turns on all connections but one,
-   * and the workers leave one turn to the contexts.
+   * of its consumers has the option `concurrency`, workers and contexts instead share all connections but one,
+   * and the workers leave one of those to the contexts.
    * The call survives an outage, but rejects if it may not poll, if the inbox is not installed, or if another handler works under this name.
    */
   async work(concurrency = 4, stop?: AbortSignal): Promise<void> {

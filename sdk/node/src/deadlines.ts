@@ -5,8 +5,8 @@ import { Bell } from "./time.js";
 
 /** A connection is given up if it takes longer to answer a statement that waits for nobody. */
 export const DEADLINE_MS = 10_000;
-/** A longer wait for a turn could cost a transaction its lease or its session, and so an attempt. */
-const TURN_TIMEOUT_MS = 1000;
+/** A longer wait for the trial could cost a transaction its lease or its session, and so an attempt. */
+const TRIAL_WAIT_MS = 1000;
 
 export class DeadlineError extends Error {
   override name = "DeadlineError";
@@ -34,7 +34,7 @@ export class Patience {
 
 /**
  * The COMMITs of one pool. While the synchronous standby is away, each that is given up leaves a waiting session
- * behind, so after a miss only one at a time is tried.
+ * behind, so after a missed deadline only one COMMIT at a time is sent: the *trial*.
  */
 export class Commits {
   static readonly #all = new WeakMap<Pool, Commits>();
@@ -49,14 +49,14 @@ export class Commits {
   }
 
   /** Calls `next` when no COMMIT is on trial. */
-  async inTurn<T>(next: () => Promise<T>): Promise<T> {
-    if (this.#isOnTrial) await this.#trialEnded.wait(TURN_TIMEOUT_MS);
+  async afterTrial<T>(next: () => Promise<T>): Promise<T> {
+    if (this.#isOnTrial) await this.#trialEnded.wait(TRIAL_WAIT_MS);
     if (this.#isOnTrial) throw new DeadlineError("an earlier COMMIT is still waiting, probably for the synchronous standby");
     return next();
   }
 
   run(leaseMs: number, commit: Statement<unknown>): Promise<unknown> {
-    return this.inTurn(() => {
+    return this.afterTrial(() => {
       if (this.#patience.misses === 0) return this.#patience.within(leaseMs, commit);
       this.#isOnTrial = true;
       return this.#patience.within(leaseMs, commit).finally(() => {

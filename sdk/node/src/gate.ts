@@ -1,7 +1,7 @@
 // A crash counts against every suspect (`alone`) that the process has polled, so all its consumers share one gate
 // (W20). While it is closed, no poll starts.
 
-import { nextTurn, waitAtMost } from "./time.js";
+import { nextIteration, waitAtMost } from "./time.js";
 
 const OTHER_POLLS_MS = 1000;
 
@@ -36,6 +36,6 @@ export async function open(): Promise<void> {
   closed = false;
   for (const wake of waiting) wake();
   waiting.clear();
-  await nextTurn();
+  await nextIteration();
   await pollsEnded(OTHER_POLLS_MS);
 }

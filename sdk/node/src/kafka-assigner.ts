@@ -19,15 +19,15 @@ export function assignerFor(library: Library, options: KafkaOptions, topics: Top
   };
 }
 
-/** The turn passes on from one topic to the next, so that topics with few partitions do not all go to one member. */
+/** The count goes on from one topic to the next, so that topics with few partitions do not all go to one member. */
 const roundRobin: Kafka.GroupPartitionsAssigner = (_leader, members, topics, metadata) => {
   const shares = [...members.keys()].map((memberId) => ({ memberId, assignments: new Map<string, Kafka.GroupAssignment>() }));
   let dealt = 0;
   for (const topic of topics) {
     const readers = shares.filter((it) => members.get(it.memberId)?.topics?.includes(topic));
     const all = [...Array(metadata.topics.get(topic)?.partitionsCount ?? 0).keys()];
-    for (const [turn, { assignments }] of readers.entries()) {
-      const partitions = all.filter((it) => (dealt + it) % readers.length === turn);
+    for (const [seat, { assignments }] of readers.entries()) {
+      const partitions = all.filter((it) => (dealt + it) % readers.length === seat);
       if (partitions.length > 0) assignments.set(topic, { topic, partitions });
     }
     dealt += all.length;

@@ -19,7 +19,7 @@ export interface Policy {
   batchSize?: number | undefined;
   /**
    * How many contexts processBatch() handles at once, each on its own connection. The default is 1. work() has its own
-   * number. With the `isolation` "serializable", contexts run in turn, because they would conflict.
+   * number. With the `isolation` "serializable", contexts run one after the other, because they would conflict.
    */
   concurrency?: number | undefined;
   /** The longest wait between polls. A longer one lets a serverless database sleep. The default is 1 second. */

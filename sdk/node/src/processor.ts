@@ -13,7 +13,7 @@ import { payloadBytes, type Job } from "./message.js";
 import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
 import { splitAfterFailure, splitAfterOutage } from "./search.js";
 import { Span } from "./telemetry.js";
-import { nextTurn, now } from "./time.js";
+import { nextIteration, now } from "./time.js";
 import { isOutage, type Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
@@ -236,7 +236,7 @@ export class Processor {
 
   /** An ORM sends a query that nobody awaits only some promises later. Its refusal must come before the COMMIT. */
   async #finish(transaction: Transaction, loans: Loan[], lockTimeout?: string): Promise<void> {
-    await nextTurn();
+    await nextIteration();
     for (const loan of loans) loan.checkComplete();
     await this.inbox.done(transaction, lockTimeout);
   }

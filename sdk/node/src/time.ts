@@ -17,8 +17,8 @@ export function interval(ms: number): string {
   return `${Math.min(Math.max(ms, 0), MAX_INTERVAL_MS).toFixed(3)} ms`;
 }
 
-/** Resolves when the event loop has had a turn. */
-export const nextTurn: () => Promise<void> = promisify(setImmediate);
+/** Resolves in the next iteration of the event loop. */
+export const nextIteration: () => Promise<void> = promisify(setImmediate);
 
 /** Fake timers replace only the global `performance`. */
 export const now = (): number => performance.now();

@@ -150,7 +150,7 @@ export class Transaction {
     const { isLocal = false } = modes;
     const commits = Commits.of(this.#database.pool);
     try {
-      if (!isLocal) await commits.inTurn(async () => {}); // no handler should run while its COMMIT would be refused
+      if (!isLocal) await commits.afterTrial(async () => {}); // no handler should run while its COMMIT would be refused
     } catch (error) {
       this.#release("released"); // the server would log a warning for a ROLLBACK
       throw error;

@@ -131,7 +131,7 @@ export class Workers {
         continue;
       }
       // The permit comes before the poll, so that no lease runs during this wait.
-      const permits = Permits.ofWorkers(this.#source.pool);
+      const permits = Permits.ofWorkers(this.#source.pool, this.#settings);
       if (!(await permits.take(this.#stop))) return;
       if (gate.isClosed() || this.#stop.aborted) {
         permits.release(1);

@@ -3,7 +3,7 @@
 import "./mockable-timers.js";
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextIteration } from "node:timers/promises";
 import pg from "pg";
 import { bulk, Consumer, type Outcome } from "sequential-inbox";
 import { HoldingProxy, type Held } from "./proxy.js";
@@ -54,7 +54,7 @@ function watchTimers(t: TestContext): Expire {
     if (!isLease) newest.set(ms >= QUERY_TIMEOUT_MS ? "pg" : "consumer", fire);
     return timer;
   });
-  return (owner) => nextTurn(newest.get(owner)!());
+  return (owner) => nextIteration(newest.get(owner)!());
 }
 
 // Nobody else can cancel a promise, but the consumer does: at a statement's deadline, or at the handler's timeout.

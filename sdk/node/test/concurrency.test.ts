@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextIteration } from "node:timers/promises";
 import pg from "pg";
 import { Consumer, type Delivery, type Message } from "sequential-inbox";
 import { billing, book, connectionString, INSERT, ledger, pool, until, workUntil } from "./support.js";
@@ -110,7 +110,7 @@ test("in a small pool, another consumer's workers get their connections, and a h
   assert.deepEqual(await outcomes, Array(8).fill("processed"));
 });
 
-test("a consumer without the option takes turns too, so that every handler gets a second connection", async (t) => {
+test("a consumer without the option takes permits too, so that every handler gets a second connection", async (t) => {
   const small = watchedPool(t, 3).pool;
   const borrow = (_: unknown, { id }: Message): Promise<unknown> => small.query(INSERT, [id]);
   const concurrent = new Consumer(small, "billing", async (db, message) => {
@@ -122,14 +122,14 @@ test("a consumer without the option takes turns too, so that every handler gets 
   await until("count(*) = 2 FROM ledger");
   const plain = new Consumer(small, "mail", borrow, { timeoutMs: 60_000 });
   const others = [plain.processBatch([{ id: "c" }]), plain.process({ id: "d" })];
-  await nextTurn();
+  await nextIteration();
   const inUse = small.totalCount - small.idleCount + small.waitingCount;
   await pool.query(INSERT, ["called"]);
   assert.equal(inUse, 2);
   assert.deepEqual((await Promise.all([first, ...others])).flat(), Array(4).fill("processed"));
 });
 
-test("the workers of all consumers together leave a turn to the loop", async (t) => {
+test("the workers of all consumers together leave a permit to the loop", async (t) => {
   const small = watchedPool(t, 5).pool;
   const reader = new Consumer(small, "billing", book, { concurrency: 16 });
   const consumers = ["mail", "orders"].map((name) => new Consumer(small, name, async (db, message) => {
@@ -150,7 +150,7 @@ test("a stop ends the workers' wait for a permit", async (t) => {
     for (const hasQueued of [false, true]) {
       const stop = new AbortController();
       const working = ["mail", "orders"].map((name) => new Consumer(small, name, book).work(1, stop.signal));
-      if (hasQueued) await nextTurn();
+      if (hasQueued) await nextIteration();
       stop.abort();
       await Promise.all(working);
     }

@@ -49,7 +49,7 @@ test("the call needs a broker", async () => {
   await consume(billing(book), { ...options, bootstrapBrokers: [fromToml] }, ["orders"], { signal: AbortSignal.abort() });
 });
 
-test("each partition goes to one member that reads its topic, in turns", () => {
+test("each partition goes to one member that reads its topic, round robin", () => {
   const members = new Map(Object.entries({ x: { topics: ["a", "b", "c"] }, y: { topics: ["a", "b", "c", "d"] } }));
   const topics = new Map(Object.entries({ a: 1, b: 1, c: 3, d: 2 }).map(([name, partitionsCount]) => [name, { partitionsCount }]));
   const shares: { assignments: Map<string, { topic: string; partitions: number[] }> }[] =
