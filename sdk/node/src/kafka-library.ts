@@ -1,5 +1,6 @@
 // Loads @platformatic/kafka. Only this file uses members that its manual leaves out, and it checks that they exist.
 
+import type { Channel } from "node:diagnostics_channel";
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
 
 export type Library = typeof Kafka;
@@ -31,7 +32,7 @@ export class Internals {
       [kafka, ["assignments", "clearMetadata", "memberId", "topics"]],
       [kafka.topics, ["clear", "trackAll"]],
       [library.MessagesStream?.prototype, ["offsetsCommitted", "offsetsToFetch"]],
-      [library, ["consumerFetchesChannel", "cooperativeStickyAssigner"]],
+      [library, ["consumerFetchesChannel", "consumerOffsetsChannel", "cooperativeStickyAssigner"]],
     ];
     const missing = needed.flatMap(([owner, members]) => members.filter((it) => !(it in Object(owner))));
     if (missing.length > 0) throw unfit(library, `lacks ${missing.join(", ")}`);
@@ -86,13 +87,28 @@ const OFFSET_OUT_OF_RANGE = 1;
 
 /** Reports each partition whose offset Kafka no longer has, at which the client is silent. Returns a function that ends that. */
 export function onLostOffset(library: Library, kafka: Kafka.Consumer, report: (topicId: string, partition: number) => void): () => void {
-  const listener = (failedFetch: unknown): void => {
-    const { client, error } = Object(failedFetch);
-    const answer: Partial<Kafka.fetchV17.FetchResponse> | undefined = client === kafka ? error?.response : undefined;
+  return onFailure(library.consumerFetchesChannel, kafka, (error) => {
+    const answer: Partial<Kafka.fetchV17.FetchResponse> | undefined = Object(error).response;
     for (const { topicId, partitions } of answer?.responses ?? []) {
       for (const it of partitions) if (it.errorCode === OFFSET_OUT_OF_RANGE) report(topicId, it.partitionIndex);
     }
+  });
+}
+
+/**
+ * Reports each failed lookup of offsets. If a rebalance of the group protocol "consumer" has caused the lookup, the
+ * client's stream hides the error, and never fetches again. Returns a function that ends the reports.
+ */
+export function onFailedLookup(library: Library, kafka: Kafka.Consumer, report: (error: unknown) => void): () => void {
+  return onFailure(library.consumerOffsetsChannel, kafka, report);
+}
+
+/** A diagnostic channel has the events of all clients in the process. */
+function onFailure({ error: channel }: { error: Channel }, kafka: Kafka.Consumer, report: (error: unknown) => void): () => void {
+  const listener = (event: unknown): void => {
+    const { client, error } = Object(event);
+    if (client === kafka) report(error);
   };
-  library.consumerFetchesChannel.error.subscribe(listener);
-  return () => library.consumerFetchesChannel.error.unsubscribe(listener);
+  channel.subscribe(listener);
+  return () => channel.unsubscribe(listener);
 }

@@ -4,20 +4,24 @@
 // client: a member that could not leave would hold its partitions until its session has timed out.
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
-import { chainOf } from "./errors.js";
 import { assignerFor } from "./kafka-assigner.js";
-import { Internals, keyOf, onLostOffset, type Library, type Stream } from "./kafka-library.js";
+import { connectionAdviceFor, isFatal, textOf } from "./kafka-errors.js";
+import { Internals, keyOf, onFailedLookup, onLostOffset, type Library, type Stream } from "./kafka-library.js";
 import { pollSize, type CheckedOptions } from "./kafka-options.js";
 import type { Polls } from "./kafka-polls.js";
 import { Topics } from "./kafka-topics.js";
 import { warn } from "./log.js";
 import type { Settings } from "./policy.js";
 import { onAbort, pause, unlessAborted } from "./signals.js";
-import { Bell, waitAtMost } from "./time.js";
+import { Bell, now, waitAtMost } from "./time.js";
 
 const REOPEN_MS = 1000;
 /** A join or a commit can wait for a whole rebalance. Without the commit, the records only come again as duplicates. */
 const WIND_DOWN_MS = 5000;
+/** The client's defaults for its options `retries` and `retryDelay`. */
+const [DEFAULT_RETRIES, DEFAULT_RETRY_DELAY_MS] = [3, 1000];
+/** The log gets a line this often while the client goes on retrying. */
+const RETRY_LOG_MS = 5000;
 
 export class Reader {
   readonly #library: Library;
@@ -37,6 +41,9 @@ export class Reader {
   /** Ends the current stream. */
   #interruption = new AbortController();
   #upkeep: Promise<void> | undefined;
+  /** The broker to which a connection was last opened or closed. */
+  #lastAddress = "";
+  #retryLoggedAt = -Infinity;
 
   constructor(
     library: Library,
@@ -47,7 +54,8 @@ export class Reader {
     onFatal: (error: unknown) => void,
   ) {
     this.#topics = new Topics(topics);
-    const kafka = new library.Consumer({ ...options, ...assignerFor(library, options, this.#topics) });
+    const retryDelay = this.#loggingRetries(options.retryDelay);
+    const kafka = new library.Consumer({ ...options, retryDelay, ...assignerFor(library, options, this.#topics) });
     this.#library = library;
     this.#kafka = kafka;
     this.#internals = new Internals(library, kafka);
@@ -56,6 +64,9 @@ export class Reader {
     this.#settings = settings;
     this.#onFatal = onFatal;
     kafka.on("error", this.#onError);
+    for (const event of ["client:broker:connect", "client:broker:disconnect"] as const) {
+      kafka.on(event, ({ broker }: Kafka.ConnectionPoolEventPayload) => (this.#lastAddress = `${broker.host}:${broker.port}`));
+    }
     // With the group protocol "consumer", the client does not rejoin by itself after it has been expelled.
     kafka.on("consumer:heartbeat:error", ({ error }) => this.#onError(error));
     kafka.on("consumer:heartbeat:stalled", ({ lastError }) => this.#onError(lastError ?? new Error("the heartbeats have stalled")));
@@ -72,11 +83,14 @@ export class Reader {
   }
 
   async run(stop: AbortSignal): Promise<void> {
-    const unlisten = onAbort(stop, () => this.#interrupt());
-    const unsubscribe = onLostOffset(this.#library, this.#kafka, (topicId, partition) => {
-      const place = `${this.#topics.nameOf(topicId)}-${partition}`;
-      warn(this.#settings, `Kafka no longer has the offset of ${place}, so unread records may be lost`);
-    });
+    const listeners = [
+      onAbort(stop, () => this.#interrupt()),
+      onFailedLookup(this.#library, this.#kafka, this.#onError),
+      onLostOffset(this.#library, this.#kafka, (topicId, partition) => {
+        const place = `${this.#topics.nameOf(topicId)}-${partition}`;
+        warn(this.#settings, `Kafka no longer has the offset of ${place}, so unread records may be lost`);
+      }),
+    ];
     while (!stop.aborted) {
       this.#interruption = new AbortController();
       const opened = this.#openStream().catch(this.#onError);
@@ -86,8 +100,7 @@ export class Reader {
       await this.#closeStream();
       await pause(REOPEN_MS, stop);
     }
-    unlisten();
-    unsubscribe();
+    for (const withdraw of listeners) withdraw();
     await this.#leave();
   }
 
@@ -191,28 +204,28 @@ export class Reader {
 
   readonly #onError = (error: unknown): void => {
     if (this.#interruption.signal.aborted) return;
+    this.#logError(error);
     if (isFatal(error)) this.#onFatal(error);
-    else warn(this.#settings, `cannot read from Kafka: ${textOf(error)}`);
     this.#interrupt();
   };
+
+  /** The client reports no error until it has used up its retries, and with `retries: true` that is never. */
+  #loggingRetries(given: number | Kafka.RetryDelayGetter = DEFAULT_RETRY_DELAY_MS): Kafka.RetryDelayGetter {
+    return (client, operation, attempt, retries, error) => {
+      if (attempt > DEFAULT_RETRIES && now() >= this.#retryLoggedAt + RETRY_LOG_MS) {
+        this.#retryLoggedAt = now();
+        this.#logError(error);
+      }
+      return typeof given === "function" ? given(client, operation, attempt, retries, error) : given;
+    };
+  }
+
+  #logError(error: unknown): void {
+    warn(this.#settings, `cannot read from Kafka: ${textOf(error)}${connectionAdviceFor(error, this.#lastAddress)}`);
+  }
 
   #interrupt(): void {
     this.#interruption.abort();
     this.#readable.ring();
   }
 }
-
-const FATAL_ANSWERS =
-  /^(UNSUPPORTED_|INCONSISTENT_GROUP_PROTOCOL|INVALID_(GROUP_ID|SESSION_TIMEOUT|TOPIC)|(FENCED|UNRELEASED)_INSTANCE_ID|OFFSET_OUT_OF_RANGE)/;
-
-/** Whether only other settings can help. A broker, a topic, a login or an ACL may be back soon. */
-function isFatal(error: unknown): boolean {
-  return chainOf(error).some((link) => {
-    const { code, apiId, message } = Object(link);
-    if (code === "PLT_KFK_USER") return !/^(Unknown topic|Cannot find broker)/.test(message);
-    return String(code).startsWith("PLT_KFK_UNSUPPORTED") || FATAL_ANSWERS.test(apiId);
-  });
-}
-
-/** The client's outer errors say only that something has failed. */
-const textOf = (error: unknown): string => [...new Set(chainOf(error).map((it) => Object(it).message))].join(" ");

@@ -1,0 +1,34 @@
+// Runs consume() for one test.
+
+import assert from "node:assert/strict";
+import type { TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Consumer } from "sequential-inbox";
+import { consume, type Identify, type KafkaOptions } from "sequential-inbox/kafka";
+import { TOPIC } from "./broker.js";
+
+export class Service {
+  /** Settles as the call does. */
+  readonly ended: Promise<void>;
+  readonly #stop = new AbortController();
+
+  constructor(t: TestContext, consumer: Consumer, options: KafkaOptions, identify?: Identify) {
+    this.ended = consume(consumer, options, [TOPIC], { identify, signal: this.#stop.signal });
+    this.ended.catch(() => {}); // until() or stop() reports it
+    t.after(() => this.stop().catch(() => {}));
+  }
+
+  /** Fails as soon as the call rejects. */
+  async until(condition: () => unknown): Promise<void> {
+    const end = Date.now() + 30_000;
+    while (!(await condition())) {
+      assert(Date.now() < end, `it never became true: ${condition}`);
+      await Promise.race([sleep(10), this.ended.then(() => assert.fail("the call has ended"))]);
+    }
+  }
+
+  stop(): Promise<void> {
+    this.#stop.abort();
+    return this.ended;
+  }
+}
