@@ -6,8 +6,12 @@ const WAIT_MS = 100;
 const MAX_WAIT_MS = 1000;
 
 /**
- * Lets the broker's reader store messages more slowly than busy workers drain them (W31). A stored message costs several
- * times as much as one that runs directly, so a reader at full speed would keep every context's line from closing.
+ * Slows the broker's loop down while the workers drain stored messages (W31).
+ *
+ * While a context has stored messages, its new ones are stored behind them, which costs several times as much as
+ * running them directly. A loop at full speed would store faster than the workers drain, and the context would never
+ * catch up. So the workers earn a credit for each message that they finish, and the loop pays two for each that it
+ * stores.
  */
 export class Backpressure {
   readonly #isBusy: () => boolean;
@@ -21,13 +25,14 @@ export class Backpressure {
   constructor(isBusy: () => boolean, { batchSize, concurrency, isBulk }: Settings) {
     this.#isBusy = isBusy;
     this.#maxCredits = Math.max(100, CREDITS_PER_MESSAGE * batchSize);
-    // Concurrent tasks and lists store so fast that one wait for a whole call would let them outrun the workers (W42).
+    // One wait lasts at most a second. With `concurrency` or a bulk handler, a call stores so many messages that it
+    // would still outrun the workers, so it waits once for every 10 messages (W42).
     this.#messagesPerWait = concurrency > 1 || isBulk ? MAX_WAIT_MS / WAIT_MS : Infinity;
-    // A list takes longer than a message, but then finishes hundreds at once.
+    // A bulk handler's workers report less often, but then hundreds of messages at once.
     this.#longestGapMs = isBulk ? MAX_WAIT_MS : WAIT_MS;
   }
 
-  /** The workers call it when they have finished messages, and with 0 when they may have become idle. */
+  /** The workers call this with the number of messages that they have finished, and with 0 if they may be idle now. */
   report(finished: number): void {
     this.#credits = Math.min(this.#credits + finished, this.#maxCredits);
     if (finished > 0) this.#finishedAt = now();
@@ -39,7 +44,8 @@ export class Backpressure {
   }
 
   async #wait(notTaken: number): Promise<void> {
-    if (now() - this.#finishedAt > this.#longestGapMs) return; // waiting does not help slow handlers
+    // The workers have finished nothing lately, so their handlers are slow, and waiting would not help them.
+    if (now() - this.#finishedAt > this.#longestGapMs) return;
     const end = now() + Math.min(notTaken * WAIT_MS, MAX_WAIT_MS);
     for (let owed = notTaken * CREDITS_PER_MESSAGE; this.#isBusy(); await this.#changed.wait(end - now())) {
       const paid = Math.min(owed, this.#credits);

@@ -1,4 +1,4 @@
-/** A smaller batch costs more than single messages. */
+/** A batch of fewer messages costs more than running them one by one. */
 export const MIN_BATCH = 4;
 
 const FAST_SINGLE_MS = 50;
@@ -25,7 +25,10 @@ export class BatchSize {
     return this.#size < MIN_BATCH ? 1 : Math.floor(this.#size);
   }
 
-  /** How often the size was lowered. One stall hits all running batches, so those of an earlier generation only raise it. */
+  /**
+   * Counts how often the size was lowered. A batch notes it at its start. One stall of the server slows all running
+   * batches, and must lower the size only once, so a batch of an earlier generation cannot lower it again.
+   */
   get generation(): number {
     return this.#generation;
   }
@@ -40,7 +43,7 @@ export class BatchSize {
     else if (ms <= FAST_BATCH_MS && count >= this.current) this.#set(this.#size + 1);
   }
 
-  /** `count` is the number of messages that the batch has reached. */
+  /** `count` is the number of messages up to the one that has failed, or all of them if that is unknown. */
   afterFailedBatch(generation: number, ms: number, count: number): void {
     if (generation === this.#generation) this.#set(this.#fitting(ms, count) * 0.7);
   }
@@ -54,7 +57,7 @@ export class BatchSize {
     return ms > SLOW_MS ? Math.min(this.#size, (count * SLOW_MS) / ms) : this.#size;
   }
 
-  /** Without the rounding, ten steps from 3.9 would end just below 4. */
+  /** Rounds the size, because ten steps of 0.01 from 3.9 would otherwise end just below 4. */
   #set(size: number): void {
     const next = Math.min(Math.max(Math.round(size * 1e6) / 1e6, 1), this.#max);
     if (next < MIN_BATCH && this.#size >= MIN_BATCH) this.#falls++;

@@ -5,10 +5,13 @@ import { checkHandler, type HandlerWithSignal } from "./handler.js";
 import { payloadBytes, type Job, type Message } from "./message.js";
 import { MAX_PAYLOAD_BYTES } from "./policy.js";
 
-/** With `concurrency`, shorter lists would only keep more CPUs busy. */
+/** A further task needs this many messages. Each list has a fixed cost, so shorter lists would only use more CPU. */
 export const MIN_MESSAGES_PER_TASK = 100;
 
-/** The type of a method has bivariant parameters, so a variable of this type can also hold a plain Handler. */
+/**
+ * The result of bulk(). It is declared as a method, because TypeScript checks a method's parameters less strictly. A
+ * variable of this type can therefore also hold a plain Handler.
+ */
 type BulkHandler = { handle(db: PoolClient, messages: Message | Message[], signal?: AbortSignal): Promise<unknown> }["handle"];
 
 const listHandlers = new WeakMap<object, HandlerWithSignal<Message[]>>();
@@ -37,7 +40,10 @@ export function checkWrappable(handle: object): void {
   if (listHandlers.has(handle)) throw new TypeError("bulk() must be the outermost wrapper, as in bulk(withKnex(knex, handle))");
 }
 
-/** Returns the leading jobs that can share a call. With fewer than two, the first job runs by itself. */
+/**
+ * Returns the first jobs that can share one call of the handler. If those are fewer than two, the first job runs by
+ * itself.
+ */
 export function nextList(jobs: Job[], size: number): Job[] {
   const list: Job[] = [];
   let bytes = 0;

@@ -6,7 +6,7 @@ import { log } from "./log.js";
 import type { Logger } from "./policy.js";
 import { setImmediate, waitAtMost } from "./time.js";
 
-/** Ends each text about a connection that is already inside a transaction. */
+/** The end of each error or warning about a connection that is already inside a transaction. */
 export const TEST_HINT = "If that transaction is a test's, give the consumer the option testPool";
 
 type Ready = { status: string };
@@ -21,17 +21,22 @@ interface PoolState {
 const pools = new WeakMap<Pool, PoolState>();
 /** Whether a connection was inside a transaction when the pool last handed it out. */
 const wasOpen = new WeakMap<PoolClient, boolean | Promise<boolean>>();
-/** The status that the server has last reported. pg keeps it only since 8.21. */
+/** The transaction status that the server has last reported for a connection. pg itself keeps it only since 8.21. */
 const statuses = new WeakMap<PoolClient, string>();
 
-/** Closes connections that were released inside a transaction. Our COMMIT would commit their last user's unfinished work. */
+/**
+ * Returns a connection that is outside a transaction. It closes those that somebody has released inside one, because
+ * our COMMIT would commit their unfinished work (W1).
+ */
 export async function checkOut(pool: Pool, logger: Logger): Promise<PoolClient> {
   const state = pools.get(pool) ?? watch(pool);
-  // The bound is for a pool whose hook begins a transaction on each new connection.
+  // A pool's hook may begin a transaction on each new connection, as for a tenant's settings. So after closing as many
+  // connections as the pool had, we accept the next one.
   for (let older = pool.totalCount; ; older--) {
     const { acquired } = state;
     const client = await pool.connect();
-    // A fixture can replace connect(), and lend its own connection. That is not ours to close.
+    // If the pool has emitted no `acquire`, a test's fixture has replaced connect(), and lent its own connection. We
+    // must not close that one.
     if (state.acquired === acquired && (await isInTransaction(client))) {
       client.release();
       throw new Error(`the pool has lent a connection inside a transaction. ${TEST_HINT}`);
@@ -43,7 +48,10 @@ export async function checkOut(pool: Pool, logger: Logger): Promise<PoolClient> 
   }
 }
 
-/** A pool that shares a test's connection has no other, once checkOut() has closed that. pg's error would not say why. */
+/**
+ * Adds advice if BEGIN fails after checkOut() has closed a connection. A test's pool may have had only that one
+ * connection, and pg's own error would not say why it is gone.
+ */
 export async function explainingBegin(pool: Pool, begin: Promise<unknown>): Promise<void> {
   const state = pools.get(pool);
   try {
@@ -62,7 +70,8 @@ function watch(pool: Pool): PoolState {
   const state = { acquired: 0, hasClosedOpen: false };
   pools.set(pool, state);
   pool.on("connect", guardHandover).on("connect", followStatus);
-  // This runs before an overridden connect() can begin a transaction on purpose, say to set a tenant.
+  // The status is read at `acquire`, because an overridden connect() may then begin a transaction on purpose, as for a
+  // tenant's settings.
   pool.on("acquire", (client) => {
     state.acquired++;
     wasOpen.set(client, isInTransaction(client));
@@ -70,19 +79,23 @@ function watch(pool: Pool): PoolState {
   return state;
 }
 
-/** A busy connection may be running its last user's COMMIT. */
+/** A connection with a running statement does not count, because that may be its last user's COMMIT. */
 function isInTransaction(client: PoolClient): boolean | Promise<boolean> {
   if (!isReady(client)) return false;
   const status = client.getTransactionStatus?.() ?? statuses.get(client);
   return status === undefined ? askForStatus(client) : status !== "I";
 }
 
-/** For a connection that is older than watch(). One that does not answer is closed like one inside a transaction. */
+/**
+ * Finds out whether a connection is inside a transaction, if it was opened before we began to watch its pool. A
+ * connection that does not answer counts as inside one, so that it is closed.
+ */
 async function askForStatus(client: PoolClient): Promise<boolean> {
   const ignore = (): void => {};
   client.on("error", ignore); // until its user has a listener, a lost connection would end the process
   followStatus(client);
-  // The next answer is that of the empty query. A later one may follow the BEGIN of an overridden connect().
+  // We read the status from the answer to an empty query. A later answer could already follow the BEGIN of an
+  // overridden connect().
   const isOpen = new Promise<boolean>((resolve) => {
     client.connection.once("readyForQuery", ({ status }: Ready) => resolve(status !== "I"));
     client.query("").catch(() => resolve(true));
@@ -92,15 +105,19 @@ async function askForStatus(client: PoolClient): Promise<boolean> {
   return !hasAnswered || isOpen;
 }
 
-/** The listener comes first, because pg's own can already pass the connection on. pg-native has no connection. */
+/**
+ * Our listener must run before pg's own, which can hand the connection to its next user. A client of pg-native has no
+ * `connection`.
+ */
 function followStatus(client: PoolClient): void {
   statuses.set(client, "I");
   client.connection?.prependListener("readyForQuery", ({ status }: Ready) => statuses.set(client, status));
 }
 
 /**
- * The server can end a session so soon that pg reads the error together with the login's last reply. The pool has
- * removed its listener by then, and ours comes only after an await, so the error would end the process.
+ * Ignores a new connection's errors for one iteration of the event loop. The server can end a session so soon that pg
+ * reads the error together with the login's last reply. The pool has removed its listener by then, and ours is added
+ * only after an await. An error without a listener would end the process.
  */
 function guardHandover(client: PoolClient): void {
   const leaveToFirstQuery = (): void => {};

@@ -19,14 +19,20 @@ import type { Database } from "./transaction.js";
 import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
-/** The workers see ten fast handlers before their first batch, so that slow ones are spread over all of them (W37). */
+/**
+ * The workers' batch size starts just below the smallest batch, and reaches it after ten fast handlers. Slow handlers
+ * are therefore never batched, and are spread over all workers (W37).
+ */
 const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 
 interface Internals {
   readonly settings: Settings;
   /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
   cancelCalls(): void;
-  /** The loops whose `identify` has outlived the lease. */
+  /**
+   * The calls of consume() whose `identify` has been running for longer than the lease. isAlive() is false while there
+   * is one.
+   */
   readonly stalled: Set<object>;
 }
 
@@ -47,7 +53,10 @@ export class Consumer {
   readonly #polled = new WeakSet<Delivery>();
   readonly #workers = new Set<Workers>();
   readonly #stalled = new Set<object>();
-  /** The workers' messages that are in an overridden process(). By `messageId`, because it may pass on a copy. */
+  /**
+   * The messages that the workers have passed to an overridden process(), with the processor that must run them. The
+   * key is `messageId`, because the override may pass a copy of the message on.
+   */
   readonly #lent = new Map<string | undefined, Processor>();
 
   constructor(pool: Pool, name: string, handle: HandlerWithSignal, options: Options = {}) {
@@ -159,7 +168,10 @@ export class Consumer {
     return messages;
   }
 
-  /** Passes one message to an overridden process(). The workers' processor still runs it, so that their shutdown applies. */
+  /**
+   * Passes the first job to an overridden process(). When that calls our process(), the workers' own processor runs the
+   * message, so that their shutdown timeout can cancel it.
+   */
   async #lendFirst([job]: Job[], processor: Processor): Promise<Outcome[]> {
     if (job === undefined) return [];
     const { messageId } = job.message;
@@ -185,7 +197,10 @@ export class Consumer {
     return new Processor(inbox, this.#runner, this.#settings, new BatchSize(firstSize, this.#settings.batchSize));
   }
 
-  /** A message that is not processed may be stored, and the workers must then run it. */
+  /**
+   * A message with another outcome than `processed` may now be stored. This wakes the workers for it, and slows the
+   * caller down if they are behind.
+   */
   async #considerWorkers(outcomes: Outcome[]): Promise<void> {
     if (outcomes.every((it) => it === "processed")) return;
     for (const workers of this.#workers) workers.wakeFromLongWait();
@@ -193,5 +208,6 @@ export class Consumer {
   }
 }
 
-// A subclass or a wrapper that replaces one of these sees every message of work(), which then uses no batches.
+// If a subclass or a wrapper replaces process() or poll(), work() calls the replacement. With a replaced process(), it
+// uses no batches, so that the replacement sees every message.
 const { process: ownProcess, poll: ownPoll } = Consumer.prototype;

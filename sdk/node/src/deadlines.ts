@@ -3,9 +3,15 @@
 import type { Pool } from "pg";
 import { Bell } from "./time.js";
 
-/** A connection is given up if it takes longer to answer a statement that waits for nobody. */
+/**
+ * The deadline of a statement that waits for no lock, such as BEGIN. If it passes, the connection counts as dead, and
+ * is closed.
+ */
 export const DEADLINE_MS = 10_000;
-/** A longer wait for the trial could cost a transaction its lease or its session, and so an attempt. */
+/**
+ * How long a transaction waits for the trial (see Commits). After a longer wait, its lease or its session could have
+ * expired, and its message would lose an attempt.
+ */
 const TRIAL_WAIT_MS = 1000;
 
 export class DeadlineError extends Error {
@@ -14,7 +20,10 @@ export class DeadlineError extends Error {
 
 type Statement<T> = (deadlineMs: number) => Promise<T>;
 
-/** The deadline of one kind of statement that may rightly wait. It doubles with each miss in a row. */
+/**
+ * The deadline for one kind of statement that may rightly wait, as for another handler's lock. It is the lease plus 10
+ * seconds, and doubles with each miss in a row, so that a slow statement succeeds in the end.
+ */
 export class Patience {
   misses = 0;
 
@@ -33,8 +42,8 @@ export class Patience {
 }
 
 /**
- * The COMMITs of one pool. While the synchronous standby is away, each that is given up leaves a waiting session
- * behind, so after a missed deadline only one COMMIT at a time is sent: the *trial*.
+ * The COMMITs of one pool. While the synchronous standby is down, each COMMIT that we give up leaves a waiting session
+ * in the server. So after a missed deadline, only one COMMIT at a time is sent, the *trial*, until one succeeds.
  */
 export class Commits {
   static readonly #all = new WeakMap<Pool, Commits>();
@@ -48,7 +57,7 @@ export class Commits {
     return commits;
   }
 
-  /** Calls `next` when no COMMIT is on trial. */
+  /** Calls `next` as soon as no trial is running. Rejects if one still runs after a second. */
   async afterTrial<T>(next: () => Promise<T>): Promise<T> {
     if (this.#isOnTrial) await this.#trialEnded.wait(TRIAL_WAIT_MS);
     if (this.#isOnTrial) throw new DeadlineError("an earlier COMMIT is still waiting, probably for the synchronous standby");

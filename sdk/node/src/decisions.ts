@@ -8,7 +8,10 @@ interface Hint {
   about?: Message | undefined;
 }
 
-/** As a property of the error, the payload would reach every log that prints it. */
+/**
+ * The message that each error names. If it were a property of the error, its payload would reach every log that prints
+ * the error.
+ */
 const hints = new WeakMap<Error, Message>();
 
 /** Throw it in a handler to dead-letter the message at once. */
@@ -34,7 +37,7 @@ export class Postpone extends Error {
   }
 }
 
-/** Returns the outermost Permanent or Postpone. ORMs wrap them. */
+/** Returns the outermost Permanent or Postpone among the error and its causes, because ORMs wrap a handler's error. */
 export function decisionOf(error: unknown): Permanent | Postpone | undefined {
   return chainOf(error).find((it) => it instanceof Permanent || it instanceof Postpone);
 }

@@ -2,13 +2,16 @@
 
 import { inspect, types } from "node:util";
 
-/** Names only the type of the value, which could be a payload. */
+/** The error names only the type of a value that is no number, because the value could be a payload. */
 export function wrongType(name: string, expected: string, value: unknown): TypeError {
   const found = typeof value === "number" ? value : Object.prototype.toString.call(value).slice(8, -1);
   return new TypeError(`${name} must be ${expected}, not ${found}`);
 }
 
-/** Returns the outermost SQLSTATE, but 25P02 only if the error that aborted the transaction is missing. */
+/**
+ * Returns the first SQLSTATE among the error and its causes. 25P02 says only that an earlier statement has aborted the
+ * transaction, so any other SQLSTATE is preferred.
+ */
 export function sqlstateOf(error: unknown): string | undefined {
   const codes = chainOf(error).flatMap((it) => {
     const code = property(it, "originalCode") ?? property(it, "code"); // the first is Prisma's
@@ -29,16 +32,22 @@ export function isInterruption(error: unknown): boolean {
   return sqlstate === undefined || /^(08|40|57|25P03|55P03)/.test(sqlstate);
 }
 
-/** A TypeError also stands for a missing field, and a RangeError for truncated bytes. */
+/**
+ * The errors that parsers throw for bad input. A missing field causes a TypeError, and truncated bytes cause a
+ * RangeError.
+ */
 const COMPLAINTS: unknown[] = ["SyntaxError", "TypeError", "RangeError", "URIError", "ZodError"];
 
-/** Whether a parser has complained of its input. An unknown error does not count, because a schema registry may be down. */
+/**
+ * Whether an error of `identify` says that the record's content is bad, which no retry can fix. An unknown error does
+ * not count, because a schema registry may only be down.
+ */
 export function isBadContent(error: unknown): boolean {
   const chain = chainOf(error);
   return chain.some((it) => COMPLAINTS.includes(property(it, "name"))) && !chain.some(isFromNetwork) && !sqlstateOf(error);
 }
 
-/** fetch() reports every failure as a TypeError. */
+/** fetch() reports a network's failure as a TypeError, which would otherwise count as bad content. */
 function isFromNetwork(error: unknown): boolean {
   const has = (name: string, pattern: RegExp): boolean => {
     const value = property(error, name);
@@ -53,20 +62,29 @@ export function kindOf(error: unknown): string {
   return sqlstateOf(error) ?? (typeof name === "string" ? name : typeof error);
 }
 
-/** Returns the frames of an error's stack, each after a line break. The error's text comes before them, and can look like one. */
+/**
+ * Returns the frames of an error's stack, each after a line break. It skips the error's text at the top of the stack,
+ * which can quote the payload, and can have lines that look like frames.
+ */
 export function framesOf(error: unknown): string {
   const [stack, text] = [property(error, "stack"), property(error, "message")];
   if (typeof stack !== "string" || typeof text !== "string" || !stack.includes(text)) return "";
   return stack.slice(stack.indexOf(text) + text.length).match(/\n +at .*/g)?.join("") ?? "";
 }
 
-/** Names an error for telemetry. A subclass need not set its name, and that of pg's DatabaseError is "error". */
+/**
+ * Returns the error's name, for telemetry. If that is only "Error", as in many subclasses and in pg's DatabaseError, it
+ * returns the name of the class.
+ */
 export function classOf(error: unknown): string {
   if (!isError(error)) return "_OTHER";
   return /^error$/i.test(error.name) ? error.constructor.name : error.name;
 }
 
-/** Returns the text and the stack trace of an error and its causes. Their other properties can hold credentials. */
+/**
+ * Returns the text and the stack trace of an error, of its causes, and of `further`. It leaves out their other
+ * properties, which can hold credentials.
+ */
 export function describe(error: unknown, further: Error | undefined): string {
   return [...new Set([...chainOf(error), ...(further ? [further] : [])])].map(describeOne).join("\nCaused by: ");
 }
@@ -74,7 +92,7 @@ export function describe(error: unknown, further: Error | undefined): string {
 function describeOne(error: unknown): string {
   try {
     if (!isError(error)) return typeof error === "string" ? error : inspect(error, { depth: 0 });
-    // The first line of the stack misses later changes of the name and the message.
+    // The stack's own first line is not used, because it misses later changes of the error's name and message.
     return [String(error), ...(error.stack?.match(/^ +at .*/gm) ?? [])].join("\n");
   } catch {
     return "an error that cannot be printed";

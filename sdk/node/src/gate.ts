@@ -1,5 +1,8 @@
-// A crash counts against every suspect (`alone`) that the process has polled, so all its consumers share one gate
-// (W20). While it is closed, no poll starts.
+// Lets the process run only one suspect at a time (W20).
+//
+// A *suspect* is a stored message whose lease has expired, so it may have crashed its process. A poll marks it with
+// `alone`. The next crash counts as a failure of every suspect that the process holds, so all consumers of the process
+// share this gate. It is closed while a suspect runs, and no poll starts then.
 
 import { nextIteration, waitAtMost } from "./time.js";
 
@@ -15,7 +18,7 @@ export function whenOpen(wake: () => void): void {
   waiting.add(wake);
 }
 
-/** Counts a poll as in flight, until it has started or given back what it has leased. */
+/** Counts a poll as in flight, until the messages that it has leased are started or given back. */
 export function track<T>(poll: Promise<T>): Promise<T> {
   const settled: Promise<unknown> = Promise.allSettled([poll]).then(() => polls.delete(settled));
   polls.add(settled);
@@ -31,7 +34,10 @@ export function pollsEnded(atMostMs: number): Promise<boolean> {
   return waitAtMost(atMostMs, Promise.all(polls));
 }
 
-/** Resolves when those who have waited have had their polls, so that the caller's next suspect cannot get ahead. */
+/**
+ * Opens the gate. Resolves when the workers that have waited for it have polled, so that the caller's next suspect
+ * cannot close the gate again before them.
+ */
 export async function open(): Promise<void> {
   closed = false;
   for (const wake of waiting) wake();

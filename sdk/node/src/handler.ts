@@ -31,7 +31,10 @@ export class Runner {
     this.#settings = settings;
   }
 
-  /** Calls the handler once for taken messages, and waits for its queued queries, both within the timeout. Returns the revoked loan. */
+  /**
+   * Calls the handler once for messages that the inbox has taken, and waits for the queries that it has queued. The
+   * timeout covers both. Returns the handler's loan of the connection, which is revoked by then.
+   */
   async run(transaction: Transaction, jobs: Job[]): Promise<Loan> {
     const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
     const controller = new AbortController();
@@ -50,7 +53,8 @@ export class Runner {
       loan.checkComplete();
       return loan;
     } catch (error) {
-      // Here the timeout still applies, and it must: ROLLBACK waits for the statements of other branches.
+      // We roll back here, while the timeout still applies, because ROLLBACK waits for statements that the handler has
+      // left running.
       await (loan.mayBlock ? transaction.kill() : transaction.rollBack(error));
       throw error;
     } finally {
@@ -60,9 +64,11 @@ export class Runner {
   }
 
   async #call(loan: Loan, jobs: Job[], signal: AbortSignal): Promise<void> {
-    // A handler can outlive its session. If its message were started again and again, it would occupy every worker.
+    // A handler can outlive its database session, and its message can then be taken again. If we started it each time,
+    // one message that hangs would occupy every worker (W21).
     if (jobs.some((it) => this.#running.has(it.key))) throw new Error("an earlier handler of this message is still running");
-    // A longer list does not count as running, or the neighbours of a message that hangs would fail with it.
+    // Only a call with one message counts as running. If a list hangs because of one message, the others could
+    // otherwise not run again, and would fail too.
     const only = jobs.length === 1 ? jobs[0] : undefined;
     if (only) this.#running.add(only.key);
     const logOverdue = (): void => {

@@ -15,14 +15,18 @@ type Recorded = "retry" | "dead_letter" | "ignored";
 
 const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
-/** New connections may be read-only too. */
+/** A put that finds the database read-only is repeated less often, because new connections may be read-only too. */
 const READ_ONLY_REPEATS = 4;
-/** At the role's default level, recording a conflict could fail with another conflict. */
+/**
+ * Failures are recorded at READ COMMITTED. If the role's default is SERIALIZABLE, recording a conflict could fail with
+ * another conflict.
+ */
 const RECORDING: Modes = { isolation: "read committed" };
 
 /**
- * Ends a batch's deadlock with another batch, and that of a handler whose second connection waits for its own batch
- * (W36). Its first row has the lock_timeout that done() restores.
+ * Limits the waits of a batch (W36). The lock_timeout ends a deadlock between two batches that update the same rows.
+ * The idle timeout frees a handler that waits, on a second connection, for a lock of its own batch. The first row has
+ * the earlier lock_timeout, which done() restores.
  */
 export const BATCH_LIMITS = `
   SHOW lock_timeout; SET LOCAL lock_timeout = 20;
@@ -59,7 +63,7 @@ export class Inbox {
     return this.#call(transaction, "inbox_take", message);
   }
 
-  /** Either all messages have their content, or none. */
+  /** The messages must all come from the broker, with their content, or all from a poll, without it. */
   takeBatch(transaction: Transaction, messages: Arguments[]): Promise<boolean[]> {
     const given = Object.entries(ARRAYS).filter(([name]) => messages.some((it) => name in it));
     const arrays = given.map(([name, plural]) => [plural, messages.map((it) => it[name])]);
@@ -89,12 +93,16 @@ export class Inbox {
     try {
       await runWithin(within, ...this.#statement("inbox_put", message));
     } catch (error) {
-      noteOutdatedLibrary(error); // the caller may be a handler
+      // If the caller is a handler, an outdated library must not count as the failure of its message.
+      noteOutdatedLibrary(error);
       throw error;
     }
   }
 
-  /** A payload that is text crosses the network only as text. Its bytes, in hexadecimal, would be twice as much again. */
+  /**
+   * If a payload is text, the query returns only `payload_text`. Its bytes would be sent in hexadecimal, which would
+   * triple the traffic.
+   */
   async poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
     const { name, leaseMs, maxAttempts, backoffMs } = this.#settings;
     const sql = `
@@ -116,21 +124,25 @@ export class Inbox {
     return this.#record("inbox_postpone", { ...message, delay: interval(delayMs) });
   }
 
-  /** Ends the lease of a polled message, and of the rest of its run. Another process may be running it (W26). */
+  /**
+   * Ends the lease of a polled message, and of the later messages of its context that were polled with it. It waits
+   * only briefly for the lock, because another process may be running the message (W26).
+   */
   async giveBack(message: Arguments): Promise<Recorded> {
     const transaction = await this.connect();
     const postpone = (): Promise<Recorded> => this.#callWithin(transaction, "inbox_postpone", { ...message, delay: interval(0) }, DEADLINE_MS);
     return transaction.run(postpone, { ...RECORDING, isLocal: true, setUp: "SET LOCAL lock_timeout = 250" });
   }
 
-  /** `lost` is why the handler's connection has ended. */
+  /** If the handler's connection was lost, `lost` is the reason, which is stored with the error. */
   async recordFailure(message: Arguments, error: unknown, lost: Error | undefined): Promise<Recorded> {
     const isPermanent = decisionOf(error) instanceof Permanent;
     const record = (text: string): Promise<Recorded> =>
       this.#record("inbox_record_failure", {
         ...message,
         error: text,
-        sqlstate: isPermanent ? null : sqlstateOf(error), // a conflict would be retried
+        // With the SQLSTATE of a conflict, the inbox would retry the message instead of dead-lettering it.
+        sqlstate: isPermanent ? null : sqlstateOf(error),
         max_attempts: isPermanent ? 1 : this.#settings.maxAttempts,
         backoff: interval(this.#settings.backoffMs),
       });
@@ -148,7 +160,7 @@ export class Inbox {
     return transaction.run(() => this.#call(transaction, name, args), RECORDING);
   }
 
-  /** For the calls that can wait for a handler. */
+  /** Calls a function of the inbox that can wait for another handler's lock, and therefore has the long deadline. */
   #call<T>(transaction: Transaction, name: string, args: Arguments): Promise<T> {
     return this.#calls.within(this.#settings.leaseMs, (ms) => this.#callWithin(transaction, name, args, ms));
   }

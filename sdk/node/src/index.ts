@@ -1,5 +1,8 @@
-// The package is CommonJS, which ES modules can import too. A second build would have a second class Permanent.
-// Comments cite rules such as W42. All clients follow these, and the repository lists them in tests/conformance/clients.md.
+// The package is CommonJS, which ES modules can import too. With a second build for them, a program could have two
+// classes Permanent, and `instanceof` would miss one.
+//
+// Comments cite rules such as W42. All clients follow these, and the repository lists them in
+// tests/conformance/clients.md.
 
 export { bulk } from "./bulk.js";
 export { Consumer } from "./consumer.js";

@@ -16,7 +16,10 @@ const IS_CURRENT = `
 const SETTINGS = "SELECT set_config('inbox_install.schema', $1, true), set_config('inbox_install.keep_newer', 'on', true)";
 
 const ATTEMPTS = 3;
-/** Consumers have waited during the failed attempt, and now catch up. */
+/**
+ * The pause between two attempts. Consumers were blocked while the failed attempt waited for its locks, and can catch
+ * up meanwhile.
+ */
 const PAUSE_MS = 5000;
 
 /** Installs or upgrades the inbox, and leaves a newer one as it is. All instances of a service can call it at once. */
@@ -34,12 +37,14 @@ export async function install(pool: Pool, { schema = "inbox" }: { schema?: strin
 }
 
 async function installOnce(pool: Pool, schema: string): Promise<void> {
-  const script: string = require("./inbox.sql.json"); // a bundler follows this, but would leave a plain file behind
-  const version = String(/[0-9.]+/.exec(script)?.[0]); // of its first line
+  // The script is JSON, because a bundler follows require(), but would leave a plain SQL file behind.
+  const script: string = require("./inbox.sql.json");
+  const version = String(/[0-9.]+/.exec(script)?.[0]); // the script's first line has the version
   const transaction = await Transaction.connect({ pool, leaseMs: Infinity, logger: { warn() {} } }); // the caller gets each error
+  // At READ COMMITTED, a script that has waited for another installation sees what that one has created.
   await transaction.run(async () => {
     if ((await transaction.query(IS_CURRENT, [schema, version])).length > 0) return;
     await transaction.query(SETTINGS, [schema]);
     await transaction.query(script, [], Infinity);
-  }, { isolation: "read committed" }); // after waiting for another installation, the script must see what that has created
+  }, { isolation: "read committed" });
 }

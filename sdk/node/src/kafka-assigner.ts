@@ -1,15 +1,20 @@
-// Deals the partitions as the group's leader. The client's assigners deal only the leader's topics, and its round robin
-// also gives partitions to members that do not read them. Either way, some would stay unread.
+// Assigns the partitions if this member is the group's leader. The Kafka client's own assigners consider only the
+// topics that the leader reads, and its round robin also gives partitions to members that do not read their topic.
+// Either way, some partitions would stay unread.
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
 import type { Library } from "./kafka-library.js";
 import type { KafkaOptions } from "./kafka-options.js";
 import type { Topics } from "./kafka-topics.js";
 
-/** Returns the option to add, if any. The protocols keep their names, so a group can have members without this assigner. */
+/**
+ * Returns the Kafka option that installs our assigner, unless the application or the broker assigns. The protocols keep
+ * their names, so a group can also have members without this assigner.
+ */
 export function assignerFor(library: Library, options: KafkaOptions, topics: Topics): { partitionAssigner?: Kafka.GroupPartitionsAssigner } {
   if (options.groupProtocol === "consumer" || options.partitionAssigner || options.partitionAssignerTopicsSelector) return {};
-  // If the group has chosen another of the protocols, no member owns a partition, and the sticky assigner deals them all.
+  // With several protocols, the group may choose another one than cooperative-sticky. The sticky assigner then still
+  // works: no member reports owned partitions, so it assigns all of them.
   const assign = options.protocols?.some((it) => it.name === "cooperative-sticky") ? library.cooperativeStickyAssigner : roundRobin;
   return {
     partitionAssigner(leader, members, _ofLeader, metadata) {

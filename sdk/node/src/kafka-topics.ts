@@ -1,4 +1,5 @@
-// What the reader remembers of the topics, so that it notices added partitions, and a topic that was created again.
+// What the Kafka loop remembers of the topics, so that it notices added partitions, and a topic that was deleted and
+// created again.
 
 import type { ClusterMetadata } from "@platformatic/kafka" with { "resolution-mode": "import" };
 
@@ -12,7 +13,10 @@ export class Topics {
     this.names = names;
   }
 
-  /** For the leader, they include those that only other members read. */
+  /**
+   * The topics whose partitions were last assigned. For the group's leader, they include those that only other members
+   * read.
+   */
   get dealt(): string[] {
     return [...this.#partitionCounts.keys()];
   }

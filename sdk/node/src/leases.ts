@@ -6,7 +6,11 @@ import type { Settings } from "./policy.js";
 import { runsOf } from "./runs.js";
 import { isLoss, isOutage } from "./transaction.js";
 
-/** Gives back the polled messages that the workers do not finish. An expired lease would make them suspects. */
+/**
+ * Gives back the polled messages that the workers do not finish, so that they are due again at once. If their lease
+ * expired instead, the inbox would suspect them of having crashed the process. A *run* is the messages of one context
+ * that one poll has leased.
+ */
 export class Leases {
   readonly #inbox: Inbox;
   readonly #settings: Settings;
@@ -29,7 +33,11 @@ export class Leases {
     return this.#giveBackAll(this.#owed);
   }
 
-  /** The inbox could not be told of the first message of this run. */
+  /**
+   * Is called if the outcome of `failed`, the first message of this run, could not be recorded. After an outage, the
+   * run is given back before the next poll. If the message may be crashing the server, its lease must expire instead,
+   * so that the inbox counts the crash (W30).
+   */
   afterError(failed: Job, run: Job[], error: unknown, mayCrashServer: boolean): void {
     const isOwed = (isOutage(error) || isLoss(error)) && !mayCrashServer;
     logFailure(this.#settings, failed.message, error, isOwed ? "it will be given back" : "it comes back after its lease");
@@ -40,7 +48,8 @@ export class Leases {
     for (const run of runs) {
       for (const { args, message } of run) {
         try {
-          // An ignored message may have committed unnoticed, and the rest of its run is then still leased.
+          // Giving back one message ends the lease of its whole run. But the inbox ignores a message whose COMMIT has
+          // succeeded unnoticed, so we then try the next one.
           if ((await this.#inbox.giveBack(args)) === "ignored") continue;
         } catch (error) {
           if (isOutage(error) || isLoss(error)) throw error;

@@ -21,7 +21,10 @@ const ENDED = "the handler has ended, so its connection cannot be used: await al
 
 const nestings = new WeakMap<PoolClient, Nesting>();
 
-/** Returns nothing for a connection that is no loan, as when a test calls its handler directly. */
+/**
+ * Returns the nested transactions of a handler's `db`. A plain connection has none, as when a test calls its handler
+ * directly.
+ */
 export const nestingOf = (db: PoolClient): Nesting | undefined => nestings.get(db);
 
 /** Lends a connection to one handler, and keeps all its statements within our transaction. */
@@ -46,14 +49,21 @@ export class Loan {
     nestings.set(this.db, this.#nesting);
   }
 
-  /** Queries that pg has already queued still run, before the transaction's next statement. */
+  /**
+   * Refuses the handler's further queries (W4). Those that pg has already queued still run, before the transaction's
+   * next statement.
+   */
   revoke(): void {
     this.#isRevoked = true;
-    // Closing the connection fails the open ones, and an error without a listener ends the process.
+    // If we close the connection, the handler's open cursors and COPYs emit an error. Without a listener, that would
+    // end the process.
     for (const it of this.#submitted) it.on?.("error", () => {});
   }
 
-  /** While a cursor or a COPY is open, all later statements wait, including ROLLBACK. */
+  /**
+   * Whether the handler has used a cursor or a COPY. While one is open, all later statements wait, including our
+   * ROLLBACK.
+   */
   get mayBlock(): boolean {
     return this.#submitted.length > 0;
   }
@@ -76,7 +86,8 @@ export class Loan {
   #query(args: unknown[]): unknown {
     if (this.#isRevoked) return this.#refuse(args, ENDED);
     if (this.#nesting.failure) return this.#refuse(args, this.#nesting.failure.message);
-    // The text does not always show a ROLLBACK: a prepared statement needs only its name.
+    // We rely on the server's status here, because a query's text does not always show a ROLLBACK: a prepared statement
+    // is sent by its name.
     if (this.#transaction.hasEnded) return this.#refuse(args, "the handler has ended the inbox's transaction");
     const [query] = args;
     const control = controlOf(textOf(query));

@@ -26,7 +26,10 @@ export function warnOnce(settings: Settings, text: string, detail = ""): void {
 
 const testedNames = new Set<string>();
 
-/** A test's transaction looks like one that a hook of the pool has begun in production. Jest and Vitest set NODE_ENV. */
+/**
+ * Warns once for each consumer's name, because testPool loses messages in production, and we cannot tell a test's
+ * transaction from one that a pool's hook has begun. Jest and Vitest set NODE_ENV to "test".
+ */
 export function warnOfTestPool(settings: Settings): void {
   if (process.env.NODE_ENV === "test") return; // some suites fail at any log
   if (!testedNames.has(settings.name)) warn(settings, "testPool is set, so nothing is committed");
@@ -40,7 +43,10 @@ export function logFailure(settings: Settings, { id }: Message, error: unknown, 
 
 const listeningPools = new WeakSet<Pool>();
 
-/** Without a listener, a lost idle connection ends the process. A pool gets only one, with its first consumer's logger. */
+/**
+ * Logs the pool's errors. Without a listener, the loss of an idle connection would end the process. A pool gets only
+ * one listener, with the logger of its first consumer.
+ */
 export function logLostConnections(pool: Pool, logger: Logger): void {
   if (!listeningPools.has(pool)) pool.on("error", (error) => log(logger, `sequential-inbox: lost a connection: ${error}`));
   listeningPools.add(pool);

@@ -5,7 +5,10 @@ import { wrongType } from "./errors.js";
 import { traceHeaders } from "./telemetry.js";
 import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
 
-/** Headers of this length stay below the inbox's limit of 1 MiB, however jsonb prints them. */
+/**
+ * The trace context is added only to headers of at most this length. They then stay below the inbox's limit of 1 MiB,
+ * however jsonb prints them.
+ */
 const MAX_TRACED_HEADERS = 16_384;
 
 /** Pass bytes as `payload` or a string as `payloadText`, and read the same one in the handler. */
@@ -52,25 +55,28 @@ export interface Job {
   /** Identifies the message among those of its consumer (W21). */
   readonly key: string;
   readonly args: Arguments;
-  /** The inbox has its content, so `args` leaves that out. */
+  /** Whether this consumer has polled the message. The inbox then has its content, and `args` leaves that out (W17). */
   readonly isPolled: boolean;
-  /** Why it cannot be in a batch. */
+  /**
+   * Why the message needs a transaction of its own: it may have crashed a process (W20), or has failed in a batch
+   * (W35).
+   */
   runsAlone: "suspect" | "failed" | undefined;
-  /** A list for a bulk handler ends after this job, because a longer one has failed. */
+  /** A bulk handler's list ends after this job. That is how a failed list is split into parts. */
   endsPart?: boolean;
-  /** How often its lists were split only at the message that the handler has named. */
+  /** How often a failed list with this job was split only at the message that the handler's error has named. */
   hints?: number;
-  /** The search of the last list that has failed with this job. */
+  /** The last list that has failed with this job, while its parts run again. */
   search?: Search;
   /** An outage has failed a list with this job. */
   hasMetOutage?: boolean;
 }
 
-/** What the jobs of one failed list share. */
+/** The search for the bad message of a failed list. All jobs of that list share it. */
 interface Search {
   /** The SQLSTATE or the error's name. */
   readonly reason: string;
-  /** How many of its jobs have not succeeded yet. */
+  /** How many jobs of the list have not succeeded yet. At 0, the list had no bad message. */
   left: number;
 }
 
@@ -83,14 +89,19 @@ export function jobOf(delivery: Delivery, isPolled: boolean): Job {
 
 export const payloadBytes = ({ payloadText, payload }: Message): number => Buffer.byteLength(payloadText ?? payload ?? "");
 
-/** A handler can change its copy, because the message may yet be stored, or run again after its batch (W34). */
+/**
+ * A handler gets a copy, so that its changes do not reach the original, which may yet be stored, or run again (W34).
+ */
 export function copyOf(message: Message): Message {
   const { payload, messageKey, headers } = message;
   const copy = { payload: payload && Buffer.from(payload), messageKey: messageKey && Buffer.from(messageKey) };
   return { ...message, ...copy, headers: headers && structuredClone(headers) };
 }
 
-/** Throws for a wrong type, which pg would convert to some text. */
+/**
+ * Returns the message with the types of Message. Throws for a field of a wrong type, which pg would silently convert to
+ * text (W15).
+ */
 export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
   // In Node 20, a literal that spreads an object and then adds fields costs several times as much.
@@ -107,7 +118,10 @@ export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   });
 }
 
-/** A string is sent as its bytes. The inbox stores the same, and the database's encoding cannot refuse them. */
+/**
+ * `payloadText` is sent as bytes. The inbox stores the same either way, but the database's encoding cannot refuse bytes
+ * (W14).
+ */
 function contentOf(message: Message): Arguments {
   const { payload, payloadText, messageKey } = message;
   return { payload: optional(payloadText, bytesOf) ?? payload, message_key: messageKey, headers: storedHeaders(message) };
@@ -134,8 +148,8 @@ function keyText(name: string, value: unknown): string {
 }
 
 /**
- * What is no integer of 64 bits counts as missing, so the inbox dead-letters the message if it needs a position. An error
- * would come again with each redelivery, and block the partition.
+ * A position that is no integer of 64 bits counts as missing, so the inbox dead-letters the message if its sequence
+ * needs one. If we threw an error, it would come again with each redelivery, and block the partition.
  */
 function position(value: unknown): string | null {
   const digits = typeof value === "bigint" || Number.isSafeInteger(value) ? String(value) : decoded(value);
@@ -165,7 +179,10 @@ function jsonObject(value: unknown, convert: (text: string) => string): object {
   return Object.fromEntries(entries.map(([name, it]) => [json(name, convert), json(it, convert)]));
 }
 
-/** Other clients can store any JSON as a header, and a handler can pass it on. */
+/**
+ * A header's value can be any JSON, because other clients can store that, and a handler can pass its message on to
+ * another consumer.
+ */
 function json(given: unknown, convert: (text: string) => string): unknown {
   const value = decoded(given);
   if (typeof value === "string") return convert(value);

@@ -5,15 +5,19 @@ import type { Control } from "./transaction-statements.js";
 const SAVEPOINT = "SAVEPOINT inbox_nested";
 
 /**
- * Carries out a handler's BEGIN, COMMIT and ROLLBACK within our transaction. The server would only warn about the BEGIN,
- * and after the ROLLBACK, it would commit each further statement by itself.
+ * Turns a handler's BEGIN, COMMIT and ROLLBACK, which ORMs send, into a savepoint within our transaction. If they
+ * reached the server, it would only warn about the BEGIN, the COMMIT would commit too early, and after the ROLLBACK
+ * each further statement would commit by itself.
  */
 export class Nesting {
   /** Why the handler can no longer succeed. */
   failure: Error | undefined;
   readonly #client: PoolClient;
   readonly #warn: (text: string) => void;
-  /** A shared transaction is ours under another name, so its rollback fails the handler. */
+  /**
+   * The kind of the handler's open transaction. A shared one has no savepoint, but stands for our transaction, so
+   * rolling it back fails the handler.
+   */
   #open: "savepoint" | "shared" | undefined;
   #sharesNext = false;
 
@@ -26,12 +30,18 @@ export class Nesting {
     return this.#open !== undefined;
   }
 
-  /** The next transaction spans the whole handler. It needs no savepoint, which would cost two round trips. */
+  /**
+   * An ORM's wrapper calls this, because its transaction spans the whole handler. That needs no savepoint, which would
+   * cost two round trips.
+   */
   shareNext(): void {
     this.#sharesNext = true;
   }
 
-  /** Queues its statements before it returns, so that they keep their place among those that nobody awaits. */
+  /**
+   * Queues the savepoint's statements before its first await, so that they keep their order with queries that the
+   * handler does not await.
+   */
   async run(control: Control): Promise<QueryResult> {
     const { command } = control;
     if (command === "BEGIN") await this.#begin(control);
@@ -47,11 +57,15 @@ export class Nesting {
     if (this.isOpen) this.#fail("the handler has begun two transactions at once: await the first, or use its savepoints");
     this.#open = this.#sharesNext ? "shared" : "savepoint";
     this.#sharesNext = false;
-    // In a text with other statements, Pgpool-II would keep the savepoint from the standby, where its RELEASE would fail.
+    // SAVEPOINT is a query of its own. Pgpool-II sends a text with several statements only to the primary, so the later
+    // RELEASE would fail on the standby.
     return Promise.all([this.#open === "savepoint" && this.#client.query(SAVEPOINT), this.#setModes(control)]);
   }
 
-  /** READ ONLY ends with the savepoint. The isolation level cannot change after the take. */
+  /**
+   * Applies READ ONLY, which ends with the savepoint. The isolation level cannot change after our first query, so
+   * asking for another one only logs a warning.
+   */
   async #setModes({ isolation, isReadOnly }: Control): Promise<void> {
     const statements = isReadOnly ? ["SET TRANSACTION READ ONLY"] : [];
     if (isolation) statements.push("SHOW transaction_isolation");
@@ -75,7 +89,8 @@ export class Nesting {
   async #rollBack(): Promise<void> {
     const open = this.#open;
     this.#open = undefined;
-    // Without the comment, pg-transactional-tests would take this for the end of the test's transaction.
+    // The SQL begins with a comment, because pg-transactional-tests would otherwise take it for the end of the test's
+    // transaction.
     if (open === "savepoint") await this.#client.query(`/* nested */ ROLLBACK TO ${SAVEPOINT}; RELEASE ${SAVEPOINT}`);
     else this.failure ??= new Error("the handler has rolled the inbox's transaction back");
   }

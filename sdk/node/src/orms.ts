@@ -97,16 +97,24 @@ function inTransaction<Tx>(handle: OrmHandler<Tx>, transact: (db: PoolClient, bo
     let result: Promise<unknown> | undefined;
     nestingOf(db)?.shareNext();
     await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message, signal))));
-    return result; // after trx.commit() or trx.rollback(), Knex does not wait for it
+    // If the handler calls trx.commit() or trx.rollback(), Knex returns without waiting for the handler, so we wait
+    // here.
+    return result;
   };
   originals.set(handler, handle);
   return handler;
 }
 
-/** The connection of the handler that is about to start, until its ORM has taken it. */
+/**
+ * Offers the connection of the handler that is about to start. The list is empty once the ORM has taken that
+ * connection.
+ */
 const offers = new AsyncLocalStorage<PoolClient[]>();
 
-/** For ORMs that take connections only from their pool. They get one that has nothing but the handler's connection. */
+/**
+ * For ORMs that cannot be given a connection, but only a pool. They get a pool whose connect() returns the running
+ * handler's connection, and nothing else.
+ */
 function withLendingPool<Orm, Tx>(
   create: (pool: Pool) => Orm,
   handle: OrmHandler<Tx>,

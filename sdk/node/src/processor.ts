@@ -20,12 +20,18 @@ import { isOutage, type Transaction } from "./transaction.js";
 export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_letter";
 
 const OUTAGE_DELAY_MS = 1000;
-/** A delay of 0 would give the message back, and it would run again at once, before all others (W9). */
+/**
+ * The shortest delay of a Postpone. With 0, the message would stay at the front of the queue, and run again in a busy
+ * loop (W9).
+ */
 export const MIN_DELAY_MS = 100;
-/** A handler that takes this long may have met the batch's lock_timeout of 20 ms, and swallowed the error (W41). */
+/**
+ * A batch fails if one handler takes this long. The handler may have met the batch's lock_timeout of 20 ms and
+ * swallowed the error, and it gains nothing from a batch anyway (W41).
+ */
 const SLOW_HANDLER_MS = 18;
 const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or more`);
-/** Another process may finish a message, and then we never see it again. */
+/** Limits the size of #losses. If another process finishes one of its messages, nothing removes that entry. */
 const MAX_LOSSES = 10_000;
 
 export class Processor {
@@ -65,7 +71,10 @@ export class Processor {
     return (this.#losses.get(job.key) ?? 0) >= 2;
   }
 
-  /** For the shutdown timeout. From now on, the calls that process messages reject, and record no failure. */
+  /**
+   * Aborts the open transactions at the shutdown timeout (W32). From now on, the calls that process messages reject,
+   * and record no failure.
+   */
   cancel(): void {
     const reason = Object.assign(new Error("the shutdown timeout has passed"), { name: "AbortError" });
     this.#cancellation = reason;
@@ -86,9 +95,12 @@ export class Processor {
   }
 
   /**
-   * Processes the first job, or a batch or list that begins with it, and returns their outcomes. A failed one returns none,
-   * and the next calls go another way. Only a message that runs by itself can make it reject, apart from cancel().
-   * The take runs on `connected`, or else on a connection from the pool.
+   * Runs one transaction: the first job, or a batch or list that begins with it. Returns the outcomes of the jobs that
+   * it has finished, which are always the first ones.
+   *
+   * A batch or list that fails returns no outcome. It marks its jobs, so that the next calls run them in smaller parts.
+   * Apart from cancel(), only a job that runs by itself can make this reject. The transaction runs on `connected`, or
+   * else on a connection from the pool.
    */
   async processNext(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const [first] = jobs;
@@ -130,7 +142,8 @@ export class Processor {
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       span.fail(error);
       if (isBlameless(error, taken !== undefined)) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
-      // Any other error of the take may recur for ever. A postponement would hide it, whereas the broker's lag shows it (W10).
+      // Any other error of inbox_take may recur for ever. For a broker's message, we throw it, so that the growing lag
+      // shows the problem. A postponement would hide it (W10).
       if (!taken && !job.isPolled && !mayBeInvalid(error)) throw error;
       const lost = taken?.lost;
       return this.fail(job, error, lost).catch((refusal) => {
@@ -141,7 +154,10 @@ export class Processor {
     }
   }
 
-  /** Never records a failure, because a neighbour or the batch's short lock timeout may have caused it (W35). */
+  /**
+   * Runs the handler for each job, in one transaction. It never records a failure, because another message of the
+   * batch, or the batch's short lock timeout, may have caused it. The job runs again by itself instead (W35).
+   */
   async #processBatch(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const start = now();
     const { generation } = this.#size;
@@ -179,7 +195,10 @@ export class Processor {
     }
   }
 
-  /** Never records a failure, because any message of the list may have caused it (W43). */
+  /**
+   * Calls a bulk handler once for all jobs. It never records a failure, because any message of the list may have caused
+   * it. The list is split instead (W43).
+   */
   async #processList(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const span = new Span(this.#settings.name, jobs.map((it) => it.message));
     let taken: Job[] = [];
@@ -202,7 +221,10 @@ export class Processor {
     }
   }
 
-  /** Nothing else would tell of a handler that cannot cope with a list, such as an upsert that names a key twice. */
+  /**
+   * Warns if a list has failed, but all its parts have succeeded. Nothing else would reveal a handler that cannot cope
+   * with lists, such as an upsert that names a key twice.
+   */
   #warnOfFruitlessSearch(jobs: Job[], outcomes: Outcome[]): void {
     for (const [index, outcome] of outcomes.entries()) {
       const search = jobs[index]?.search;
@@ -234,7 +256,10 @@ export class Processor {
     return this.#runner.run(transaction, jobs).finally(() => (state.handlerSince = undefined));
   }
 
-  /** An ORM sends a query that nobody awaits only some promises later. Its refusal must come before the COMMIT. */
+  /**
+   * Calls inbox_done. If a handler has not awaited a query, an ORM sends it a few promises later, when the loan already
+   * refuses it. We wait for that refusal, because a COMMIT would keep only a part of the handler's writes.
+   */
   async #finish(transaction: Transaction, loans: Loan[], lockTimeout?: string): Promise<void> {
     await nextIteration();
     for (const loan of loans) loan.checkComplete();
@@ -252,12 +277,18 @@ export class Processor {
   }
 }
 
-/** Whether the failure is an outage or an interrupted take, neither of which is a message's fault (W10). */
+/**
+ * Whether the failure is an outage, or a timeout or conflict in inbox_take. Neither is the message's fault, so it uses
+ * no attempt (W10).
+ */
 function isBlameless(error: unknown, isTaken: boolean): boolean {
   return !decisionOf(error) && (isOutage(error) || (!isTaken && isInterruption(error)));
 }
 
-/** The messages before one that has failed stay together, although the size has shrunk since. */
+/**
+ * Returns the first jobs that can share a transaction. After a failed batch, all jobs before the bad one form the next
+ * batch, although the failure has lowered the size.
+ */
 function nextBatch(jobs: Job[], size: number): Job[] {
   let bytes = 0;
   const end = jobs.findIndex(({ message, runsAlone, isPolled }) => {

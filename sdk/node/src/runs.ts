@@ -4,7 +4,10 @@ import type { Job } from "./message.js";
 
 export const runOf = (job: Job): unknown => job.message.context ?? job;
 
-/** Returns up to this many shares of about the same length. Each run stays together and in order. */
+/**
+ * Divides the jobs among at most this many workers, so that each gets about as many. Each run stays together and in
+ * order.
+ */
 export function spread(jobs: Job[], workers: number): Job[][] {
   const shares: Job[][] = [];
   for (const run of runsOf(jobs).sort((a, b) => b.length - a.length)) {

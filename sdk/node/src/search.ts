@@ -5,10 +5,16 @@ import { kindOf } from "./errors.js";
 import type { Job } from "./message.js";
 
 const PARTS = 8;
-/** If every message fails, each hint splits off only one, and the rest of the list would be taken again each time. */
+/**
+ * A *hint* is an error that names its message with `about`. All messages behind that one run again, so 500 bad messages
+ * would need 500 + 499 + … takes. After this many hints, we therefore also split the list into PARTS.
+ */
 const MAX_HINTS = 2;
 
-/** A message that the error names gets a part of its own. That is only a hint, so a wrong one costs nothing but time. */
+/**
+ * Marks the ends of the list's parts. A message that the error names gets a part of its own. If the handler has named
+ * the wrong one, that only costs time, because a failure is recorded only for a message that fails by itself.
+ */
 export function splitAfterFailure(list: Job[], error: unknown): void {
   const named = namedJob(list, error);
   const hints = list[0]?.hints ?? 0;
@@ -23,7 +29,10 @@ export function splitAfterFailure(list: Job[], error: unknown): void {
   }
 }
 
-/** Compares values, because the handler has copies. */
+/**
+ * Returns the job whose message the error names. It compares fields, because the handler has only copies of the
+ * messages.
+ */
 function namedJob(list: Job[], error: unknown): Job | undefined {
   const about = hintOf(error);
   if (!about) return undefined;
@@ -32,8 +41,9 @@ function namedJob(list: Job[], error: unknown): Job | undefined {
 }
 
 /**
- * An outage has no bad message to search for. The first job runs by itself, which rejects if the outage lasts, and the
- * rest stay one list. After a second outage they go one by one, or each job could cost another try of the whole rest.
+ * After an outage, there is no bad message to search for. The first job runs by itself, which rejects if the outage
+ * lasts, and the others stay one list. If that list meets an outage too, its jobs run one by one. Otherwise each job
+ * could cost another try of all jobs behind it.
  */
 export function splitAfterOutage(list: Job[]): void {
   for (const [index, job] of list.entries()) {

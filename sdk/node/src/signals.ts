@@ -1,4 +1,5 @@
-// Node warns about an eleventh listener, so all consumers share one for each signal.
+// SIGTERM and Ctrl-C, and waits that an AbortSignal ends. Node warns about an eleventh listener, so all consumers share
+// one listener for each signal.
 
 import { log } from "./log.js";
 import type { Logger } from "./policy.js";
@@ -22,7 +23,10 @@ export function listenForSignals(logger: Logger): { stop: AbortSignal; unlisten:
   return { stop: controller.signal, unlisten: () => unlisten(controller) };
 }
 
-/** Restores the default action after the last one, which works even if a handler blocks the event loop. */
+/**
+ * After the last controller, this removes our listeners. The next signal then ends the process, even if a handler
+ * blocks the event loop.
+ */
 function unlisten(controller: AbortController): void {
   controllers.delete(controller);
   if (controllers.size === 0) process.off("SIGTERM", onSignal).off("SIGINT", onSignal);

@@ -9,7 +9,8 @@ const BUCKETS = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 
 
 let loaded: typeof Api | undefined;
 try {
-  loaded = require("@opentelemetry/api"); // directly in a `try`, a bundler lets it be missing too
+  // A bundler accepts a missing module only if the require() stands directly in a `try`.
+  loaded = require("@opentelemetry/api");
 } catch {
   loaded = undefined;
 }
@@ -23,7 +24,10 @@ function withApi<T>(use: (api: typeof Api) => T): T | undefined {
   }
 }
 
-/** Returns the headers that name the current span, or none if these headers already name one. They have no baggage. */
+/**
+ * Returns the headers, such as `traceparent`, that link a stored message to the current span. Returns none if the
+ * message's own headers already name a span. Baggage is left out.
+ */
 export function traceHeaders(headers: object): Record<string, string> {
   const added = withApi((api) => {
     const current = api.trace.getSpanContext(api.context.active());
@@ -35,7 +39,10 @@ export function traceHeaders(headers: object): Record<string, string> {
   return added ?? {};
 }
 
-/** Workers outlive the span in which they were started, and their messages do not belong to it. */
+/**
+ * Runs the workers without a current span. They outlive the span in which they were started, and their messages do not
+ * belong to it.
+ */
 export function outsideOfTraces<T>(work: () => T): T {
   return loaded ? loaded.context.with(loaded.ROOT_CONTEXT, work) : work();
 }
@@ -79,7 +86,10 @@ export class Span {
     });
   }
 
-  /** The metrics count each message by its own outcome. After `repeated`, the messages run again, and are counted then. */
+  /**
+   * Ends the span, and counts each message by its own outcome. `repeated` means that a batch or list was rolled back.
+   * Its messages run again, and are counted then.
+   */
   end(outcome: string, ofMessages: string[] = [outcome]): void {
     const seconds = (now() - this.#start) / 1000;
     this.#attributes["inbox.outcome"] = outcome;
@@ -108,7 +118,10 @@ function startOfList(api: typeof Api, messages: Traced[]): Start {
   return { parent: api.context.active(), attributes: { "messaging.batch.message_count": messages.length }, links };
 }
 
-/** The current span is closer than the producer's if it is in the same trace, as that of an instrumented Kafka client. */
+/**
+ * The parent is the producer's span, which the headers name. But if the current span is in the same trace, as with an
+ * instrumented Kafka client, that one is the closer parent.
+ */
 function parentOf(api: typeof Api, headers: object): Api.Context {
   const [active, named] = [api.context.active(), spanContextIn(api, headers)];
   return !named || named.traceId === api.trace.getSpanContext(active)?.traceId ? active : api.propagation.extract(active, headers);
@@ -118,7 +131,9 @@ function spanContextIn(api: typeof Api, headers: object): Api.SpanContext | unde
   return api.trace.getSpanContext(api.propagation.extract(api.ROOT_CONTEXT, headers));
 }
 
-/** By provider, because the application can register its own after the first message. */
+/**
+ * The instruments are cached for each provider, because the application can register its own after the first message.
+ */
 const instruments = new WeakMap<Api.MeterProvider, { consumed: Api.Counter; duration: Api.Histogram }>();
 
 function instrumentsOf(provider: Api.MeterProvider): { consumed: Api.Counter; duration: Api.Histogram } {

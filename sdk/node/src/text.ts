@@ -2,7 +2,10 @@
 
 const INVALID = /[\0\p{Surrogate}]/gu; // oxlint-disable-line no-control-regex
 
-/** Returns an id, context or type as it is stored. Invalid ones are written in hex, so that they stay different. */
+/**
+ * Returns an id, context or type as it is stored. One with NUL or a lone surrogate is written in hex, so that different
+ * values stay different (W13).
+ */
 export function storedKey(text: string): string {
   return text.search(INVALID) < 0 ? text : `\\x${bytesOf(text).toString("hex")}`;
 }

@@ -1,7 +1,10 @@
 // Recognizes the statements that begin or end a transaction, before they reach the server.
 
 export interface Control {
-  /** SET is SET TRANSACTION with an isolation level. OTHER is one that no savepoint can stand for. */
+  /**
+   * SET is SET TRANSACTION with an isolation level. OTHER would begin or end a transaction in a way that no savepoint
+   * can replace, such as PREPARE TRANSACTION, or COMMIT among other statements.
+   */
   command: "BEGIN" | "SET" | "COMMIT" | "ROLLBACK" | "OTHER";
   isolation?: string | undefined;
   isReadOnly?: boolean;
@@ -24,7 +27,9 @@ export function controlOf(sql: string): Control | undefined {
   return statements.some((it) => ANY_CONTROL.test(it)) ? { command: "OTHER" } : undefined;
 }
 
-/** Returns them in lower case, with single spaces, and without comments, strings and quoted names. */
+/**
+ * Returns the statements of a text in lower case, with single spaces, and without comments, strings and quoted names.
+ */
 function statementsOf(sql: string): string[] {
   const bare = sql.toLowerCase().replace(COMMENT_OR_QUOTED, " ").replace(/\s+/g, " ").replace(FUNCTION_BODY, "");
   return bare.split(";").map((it) => it.trim()).filter((it) => it !== "");

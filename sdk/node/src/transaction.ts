@@ -9,8 +9,11 @@ import type { Logger, Policy } from "./policy.js";
 import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from "./time.js";
 
 /**
- * The pool's query_timeout would abandon one COMMIT after another, each with a waiting session (W40). 0 cannot lift it.
- * Without that option, pg must start no timer, because a test's fake timers could fire it.
+ * Sends COMMIT without the pool's query_timeout. While the synchronous standby is down, that timeout would abandon one
+ * COMMIT after another, and each would leave a waiting session in the server (W40).
+ *
+ * pg ignores a timeout of 0, so we pass the longest one. If the pool has none, we pass none either, because a test's
+ * fake timers could fire it.
  */
 function sendCommit(client: PoolClient & { connectionParameters?: PoolConfig }): Promise<QueryResult> {
   const parameters = client.connectionParameters;
@@ -30,14 +33,17 @@ const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
 const outdated = new WeakSet<object>();
 
-/** Without the comment, pg-transactional-tests would take the last one for the end of the test's transaction. */
+/**
+ * With testPool, these replace BEGIN, COMMIT and ROLLBACK. The last one begins with a comment, because
+ * pg-transactional-tests would otherwise take it for the end of the test's transaction.
+ */
 const IN_TEST = {
   begin: "SAVEPOINT inbox_test",
   commit: "RELEASE inbox_test",
   rollBack: "/* nested */ ROLLBACK TO inbox_test; RELEASE inbox_test",
 };
 
-/** The new error keeps the code of pg's. */
+/** Explains the error of a SAVEPOINT outside a transaction. The new error keeps the SQLSTATE. */
 function explainMissingTest(error: unknown): never {
   const hint = "testPool is set, but no test has begun a transaction on the pool's connection. Outside tests, remove that option";
   throw sqlstateOf(error) === "25P01" ? Object.assign(new Error(hint, { cause: error }), { code: "25P01" }) : error;
@@ -49,8 +55,9 @@ export function isOutage(error: unknown): boolean {
 }
 
 /**
- * For the error of one of the inbox's own calls. After an update of the extension, an older session's library can lack
- * a function's symbol. A function that is not installed has the same SQLSTATE, but the parser adds a position.
+ * Marks the error of a call to the inbox as an outage, if the session's library is outdated. After an update of the
+ * extension, a session that has loaded the old library can lack a function's symbol, and raises 42883. A function that
+ * is not installed has the same SQLSTATE, but its error also has a position in the query.
  */
 export function noteOutdatedLibrary(error: unknown): void {
   for (const link of chainOf(error)) {
@@ -61,7 +68,10 @@ export function noteOutdatedLibrary(error: unknown): void {
   }
 }
 
-/** After a demotion, only a new session finds the new primary, and after an update the new library. */
+/**
+ * Whether the connection must be closed. After a failover, only a new session finds the new primary. After an update of
+ * the extension, only a new session loads the new library.
+ */
 const needsNewSession = (error: unknown): boolean => sqlstateOf(error) === "25006" || chainOf(error).some((it) => outdated.has(Object(it)));
 
 /** Whether the pool or the server has given no connection. */
@@ -80,7 +90,7 @@ export interface Database {
 }
 
 export interface Modes extends Pick<Policy, "isolation"> {
-  /** COMMIT does not wait for a standby, which needs no lease (W18). */
+  /** Whether COMMIT skips the wait for a synchronous standby. That is for leases, which no standby needs (W18). */
   isLocal?: boolean;
   /** Statements to send after BEGIN. The transaction's work gets their rows. */
   setUp?: string;
@@ -91,18 +101,29 @@ export class Transaction {
   readonly client: PoolClient;
   /** Lets the running handler know of abort(). */
   onAbort: ((reason: Error) => void) | undefined;
-  /** Why the connection is unusable. The errors of later queries do not say that, and a handler can swallow the first. */
+  /**
+   * Why the connection is unusable. We keep the first error, because those of later queries do not give the reason, and
+   * a handler can swallow the first.
+   */
   lost: Error | undefined;
-  /** After a handler, COMMIT runs its deferred triggers, and is not only the inbox's own statement. */
+  /**
+   * After a handler, COMMIT also runs the handler's deferred triggers, so an error of COMMIT can be the message's
+   * fault.
+   */
   hasRunHandler = false;
   readonly #database: Database;
   #isCommitting = false;
   #state: "open" | "released" | "discarded" = "open";
   #killed: Promise<void> | undefined;
   #reject = (_reason: Error): void => {};
-  /** As the server has last reported it. */
+  /**
+   * The transaction status that the server has last reported: I for none, T for an open one, and E for a failed one.
+   */
   #status: string | undefined;
-  /** How many answers have reported no transaction. That of our COMMIT must be the only one. */
+  /**
+   * How many of the server's answers have had the status I. Only that of our COMMIT may have it, or somebody else has
+   * ended the transaction.
+   */
   #idleAnswers = 0;
   readonly #onError = (error: Error): void => void (this.lost ??= error);
   readonly #onServerError = (error: DatabaseError): void => void (error.severity === "FATAL" && this.#onError(error));
@@ -152,11 +173,12 @@ export class Transaction {
     try {
       if (!isLocal) await commits.afterTrial(async () => {}); // no handler should run while its COMMIT would be refused
     } catch (error) {
-      this.#release("released"); // the server would log a warning for a ROLLBACK
+      // We have not sent BEGIN yet, so the server would log a warning for a ROLLBACK.
+      this.#release("released");
       throw error;
     }
     const shown = await this.#begin(modes);
-    // pg-native has no connection.
+    // A client of pg-native has no `connection`.
     this.client.connection?.on("readyForQuery", this.#onReady).on("errorMessage", this.#onServerError);
     const result = await work(shown);
     this.#isCommitting = true;
@@ -165,7 +187,10 @@ export class Transaction {
     return result;
   }
 
-  /** In a test, the modes cannot change, and local settings would outlast the savepoint. */
+  /**
+   * With testPool, the modes are ignored: a savepoint cannot change the isolation level, and local settings would
+   * outlast it.
+   */
   async #begin({ isolation, isLocal, setUp }: Modes): Promise<QueryResultRow[]> {
     const { pool, testPool } = this.#database;
     if (testPool) return this.query(IN_TEST.begin).catch(explainMissingTest);
@@ -175,8 +200,9 @@ export class Transaction {
   }
 
   /**
-   * Every outcome passes through here. COMMIT raises no error if the transaction has already ended or failed, or if a
-   * wrapper of the pool has turned it into the release of a savepoint.
+   * Sends COMMIT, and checks that it has committed, because the caller acknowledges its message afterwards. COMMIT
+   * raises no error if the transaction has already ended or failed, or if a wrapper of the pool has turned it into the
+   * release of a savepoint.
    */
   async #commit(deadlineMs: number): Promise<void> {
     if (this.#database.testPool) return void (await this.query(IN_TEST.commit));
@@ -199,16 +225,19 @@ export class Transaction {
     const giveUp = (): void => {
       silence = this.lost = new DeadlineError(`the database has not answered within ${deadlineMs} ms`);
       log(this.#database.logger, `sequential-inbox: closing a connection: ${silence.message}`);
-      void this.kill({ isSilent: deadlineMs === DEADLINE_MS }); // a statement with a longer one may be waiting for a lock
+      // A statement with a longer deadline may only be waiting for a lock, so kill() then waits for its cancel request.
+      void this.kill({ isSilent: deadlineMs === DEADLINE_MS });
     };
-    // If the event loop was blocked, the answer may be there. Node reads it after the timers, and before the immediates.
+    // If the event loop was blocked until after the deadline, the answer may already be in the socket. Node reads
+    // sockets after the timers and before the immediates, so we give up only in an immediate.
     const timer = deadlineMs === Infinity ? undefined : after(deadlineMs, () => (verdict = setImmediate(giveUp)));
     try {
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
       const query = values.length > 0 ? { text, values, types: ownParsers } : text;
       return await (text === "COMMIT" ? sendCommit(this.client) : this.client.query<Row>(query));
     } catch (error) {
-      // The database is read-only, or short of resources. In a handler's code, the message may be the cause.
+      // If the database is read-only (25006) or short of resources (class 53), that is an outage. The exception is a
+      // COMMIT that runs a handler's deferred triggers, because the message may then be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
       if (!runsHandlersCode && /^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
       if (!runsHandlersCode) noteOutdatedLibrary(error);
@@ -257,8 +286,9 @@ export class Transaction {
     this.#state = "discarded";
     const socket = this.client.connection?.stream;
     socket?.pause(); // pg sends the next queued statement when it reads a reply
-    // A running statement would keep its locks after the close. PgBouncer forwards the request only before it.
-    // A cancelled COMMIT would stay committed, and only stop waiting for the standby (W40).
+    // We cancel the running statement, which would otherwise keep its locks after the close. PgBouncer forwards a
+    // cancel request only while the connection is open. A COMMIT is never cancelled: it would stay committed, and only
+    // stop waiting for the standby (W40).
     const cancelled = this.#isCommitting ? undefined : cancelStatement(this.#database.pool, this.client).catch(() => {});
     if (!isSilent) await cancelled;
     this.client.release(true);
@@ -267,7 +297,8 @@ export class Transaction {
 
   #checkUsable(): void {
     if (this.lost) throw this.lost;
-    // A failed handler is rolled back twice. By the second time, the next message can have the connection.
+    // After a failed handler, both the Runner and run() call rollBack(). By the second call, the connection is back in
+    // the pool, and the next message may be using it.
     if (this.#state !== "open") throw new Error("the transaction has ended");
   }
 

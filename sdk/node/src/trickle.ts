@@ -1,40 +1,49 @@
-// Lets a bulk consumer's workers collect messages that are released one by one (W44). A list has a fixed cost, so polling
-// without a pause would spend the server's time on lists of one or two messages.
+// Lets a bulk consumer's workers collect stored messages that become due one by one (W44). Each list has a fixed cost,
+// so polling without a pause would spend the server's time on lists of one or two messages.
 //
-// A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at
-// once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+// A poll that returns only a few messages is a *trickle*, and starts a pause. When those messages have finished, the
+// workers *follow up* with one poll at once. If that returns one of their contexts again, the context has a backlog,
+// and the pause ends.
 //
-// The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls that
-// found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
+// A poll skips a context that the broker's loop has locked at that moment, so the follow-up can miss a backlog. A
+// context of the last two polls that found anything therefore ends the pause too. Otherwise the loop would store that
+// context's messages faster than the workers drain them.
 
 import { now } from "./time.js";
 
 export const PAUSE_MS = 100;
-/** After a crash, polls alternate between one suspect and a few other messages. For so long, they count as a backlog. */
+/**
+ * After a crash, polls alternate between one suspect, whose lease has expired, and a few other messages. There can be
+ * thousands, so all polls count as a backlog for this long after a suspect.
+ */
 const AFTER_SUSPECT_MS = 1000;
 
 /**
- * What a poll has found. The broker's reader yields only to a backlog, and all polls for a single-message handler count
- * as one. A late trickle is one in a follow-up. It gets none of its own, or there would never be a pause.
+ * What a poll has found. The broker's loop slows down only for a backlog. Without a bulk handler, every poll counts as
+ * one. A late trickle is a trickle that a follow-up has found. It is not followed up again, or there would never be a
+ * pause.
  */
 export type Flow = "backlog" | "trickle" | "late trickle";
 
-/** One for each message. */
+/** The context of each message of a poll or a list. */
 type Contexts = readonly (string | null)[];
 
 export class Trickle {
-  /** Until that follow-up has ended, the reader yields, and so keeps its locks off it. */
+  /**
+   * Whether the list of a backlog has finished, and its follow-up has not. The broker's loop keeps waiting meanwhile,
+   * so that its locks do not hide the context from that poll.
+   */
   followsBacklog = false;
   readonly #enough: number;
   readonly #pauseMs: number;
   #pausedUntil = -Infinity;
   #suspectAt = -Infinity;
-  /** Whether a put or a finished list is waiting for a poll. That goes before the pause. */
+  /** Whether put() or a finished list has asked for a poll. That poll runs even during a pause. */
   #owesPoll = false;
   /** The contexts that the next poll follows up, and those that the running one does. */
   #finished = new Set<string | null>();
   #followed = new Set<string | null>();
-  /** Those of the last two polls that found any. */
+  /** The contexts of the last two polls that found any messages. */
   #recent: Set<string | null>[] = [];
 
   /** A poll with fewer than `enough` messages is short. For a single-message handler, that is 0. */

@@ -11,10 +11,14 @@ type PgOrTypeOrm = { query(sql: string, values: unknown[]): Promise<unknown> };
 /** A client of pg, or a transaction of an ORM. */
 export type Within = Prisma | Kysely | Drizzle | Knex | PgOrTypeOrm;
 
-/** The parameters of `sql` are in named notation, and in order. */
+/**
+ * `sql` must pass its parameters by name and in order, as in `f(a => $1, b => $2)`, because we rewrite that form for
+ * Knex.
+ */
 export function runWithin(within: Within, sql: string, values: unknown[]): PromiseLike<unknown> {
   if (Object(within) === within) {
-    // Prisma comes first, because its models can have any name. Drizzle has a `query` that is no function.
+    // The order of these checks matters. Prisma's models can have any name, such as `raw`, and Drizzle has a `query`
+    // that is no function.
     if ("$executeRawUnsafe" in within) return within.$executeRawUnsafe(sql, ...values);
     if ("executeQuery" in within) {
       const query = { kind: "RawNode", sqlFragments: [sql], parameters: [] };

@@ -1,4 +1,7 @@
-// One call of Consumer.work().
+// One call of Consumer.work(): polls for stored messages, and divides them among the idle workers.
+//
+// What one worker gets is its *share*. The messages of one context in a poll are a *run*, which stays together. A
+// *suspect* is a message whose lease has expired, so it may have crashed its process.
 
 import type { Pool } from "pg";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
@@ -17,13 +20,19 @@ import { after, Bell, clearTimeout, now, waitAtMost } from "./time.js";
 import { isOutage } from "./transaction.js";
 import { PAUSE_MS, Trickle, type Flow } from "./trickle.js";
 
-/** A poll skips a context that the broker's reader has locked for a moment, so the first waits are short (W19). */
+/**
+ * The first wait after an empty poll, which then doubles. It is short, because a poll skips a context that the broker's
+ * loop has locked for a moment (W19).
+ */
 const FIRST_WAIT_MS = 10;
 const LONG_WAIT_MS = 1000;
 const FAILED_POLL_WAIT_MS = 1000;
 /** After this time, a worker gives back what it has not started, for other workers to take (W38). */
 const SHARE_MS = 1000;
-/** Without runs, one busy context would need a poll for each message, whereas many contexts share theirs (W19). */
+/**
+ * A poll may fetch at least this many messages of each context. With only one, a busy context would need a poll for
+ * every message (W19).
+ */
 const MIN_PER_CONTEXT = 4;
 
 /** What the workers need from their consumer, whose subclass may override poll() and process(). */
@@ -31,7 +40,7 @@ export interface Source {
   readonly pool: Pool;
   poll(maxMessages: number, maxPerContext: number): Promise<Job[]>;
   processNext(jobs: Job[]): Promise<Outcome[]>;
-  /** Tells the broker's reader, which may be waiting for the workers, how many messages they have finished. */
+  /** Tells the broker's loop, which may be waiting for the workers, how many messages they have finished. */
   report(finished: number): void;
 }
 
@@ -53,7 +62,7 @@ export class Workers {
   readonly #stopped = new Bell();
   /** The last wait after an empty poll, or 0 after a wake-up. */
   #waitMs = 0;
-  /** How many of the running workers the broker's reader yields to. */
+  /** How many of the running workers drain a backlog. The broker's loop slows down only for those (W31). */
   #draining = 0;
   #hadResult = false;
   #finishedAt = -Infinity;
@@ -77,7 +86,11 @@ export class Workers {
     return this.#draining > 0 || this.#hadResult || this.#trickle.followsBacklog;
   }
 
-  /** The other workers may be waiting for the connections that overdue handlers hold (W33). */
+  /**
+   * Is false if handlers that have outlived their lease hold every worker. With fewer such handlers, it is false once
+   * no message has finished for a lease, because the other workers may be waiting for those handlers' connections
+   * (W33).
+   */
   get isAlive(): boolean {
     const { overdue } = this.#processor;
     return overdue === 0 || (overdue < this.#concurrency && now() - this.#finishedAt < this.#settings.leaseMs);
@@ -105,7 +118,9 @@ export class Workers {
     await new Promise<void>((resolve, reject) => {
       const cancel = (): void => {
         this.#processor.cancel();
-        timer = after(DEADLINE_MS, resolve); // for giving back, which may not even get a connection
+        // The workers then give their messages back. That wait needs a limit, because they may not even get a
+        // connection.
+        timer = after(DEADLINE_MS, resolve);
       };
       unlisten = onAbort(this.#stop, () => {
         if (shutdownTimeoutMs !== undefined) timer = after(shutdownTimeoutMs, cancel);
@@ -130,7 +145,7 @@ export class Workers {
         await this.#woken.wait(this.#trickle.msLeft);
         continue;
       }
-      // The permit comes before the poll, so that no lease runs during this wait.
+      // We wait for a permit of the pool before the poll, so that no lease runs during that wait.
       const permits = Permits.ofWorkers(this.#source.pool, this.#settings);
       if (!(await permits.take(this.#stop))) return;
       if (gate.isClosed() || this.#stop.aborted) {
@@ -144,12 +159,16 @@ export class Workers {
         await this.#afterFailedPoll(error);
         continue;
       }
-      // A wake-up during the poll counts, because the poll can miss a message that is put or released meanwhile.
+      // If wake() was called during the poll, #waitMs is 0, and we poll again at once. The poll may have missed the
+      // message that has become due.
       if (this.#waitMs > 0) await this.#woken.wait(this.#waitMs);
     }
   }
 
-  /** The caller has taken one permit. Polls for as many idle workers as get one, and releases those that stay unused. */
+  /**
+   * Polls for as many idle workers as can get a permit, of which the caller has taken the first. Releases the permits
+   * that stay unused.
+   */
   async #pollAndStart(permits: Permits): Promise<void> {
     let unused = 1 + permits.takeFree(this.#idle - 1);
     const start: Start = (share, flow) => {
@@ -167,13 +186,17 @@ export class Workers {
     }
   }
 
-  /** Starts what is due. Returns a suspect instead, after closing the gate for it. */
+  /**
+   * Polls, and starts the messages. If the poll has a suspect, this returns it instead, after closing the gate that
+   * keeps all other polls of the process from starting (W20).
+   */
   async #poll(workers: number, start: Start): Promise<Job | undefined> {
     const { size } = this.#processor;
     await this.#leases.giveBackOwed();
     this.#trickle.beginPoll();
     const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
-    // A poll would have returned a second context if one were due, so the next one would be empty.
+    // With several contexts, more may be due, so we poll again at once. With only one, no other was due, and an
+    // immediate poll would be empty.
     if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
     const suspect = jobs.find((it) => it.runsAlone); // a poll returns nothing beside it
     if (suspect !== undefined) this.#trickle.noteSuspect();
@@ -194,7 +217,8 @@ export class Workers {
   async #runAlone(suspect: Job, start: Start): Promise<void> {
     const { leaseMs } = this.#settings;
     const leaseEnd = now() + leaseMs;
-    // If its lease expired while another consumer's poll hangs, that would count as a crash.
+    // The suspect waits for the other consumers' polls, but only for half its lease. If the lease expired, the inbox
+    // would count that as a crash.
     if (await gate.pollsEnded(leaseMs / 2)) await waitAtMost(leaseEnd - now(), start([suspect], "backlog"));
     else await this.#leases.giveBack([suspect]);
     await gate.open();
@@ -243,9 +267,11 @@ export class Workers {
       while (left.length > 0 && !this.#stop.aborted) {
         const before = left.length;
         left = await this.#workOnNext(left);
-        // The next poll would know nothing of the parts, and the whole list would fail again.
+        // The parts of a failed list must be finished here. If they were given back, the next poll would join them, and
+        // the whole list would fail again.
         const isSearching = left.some((it) => it.endsPart);
-        // If a slow batch that has failed were given back, its bad message might never run by itself.
+        // A failed batch finishes no job, and restarts the time. If its jobs were given back because it was slow, the
+        // bad message might never run by itself.
         if (left.length === before) end = now() + SHARE_MS;
         else if ((now() > end && !isSearching) || gate.isClosed()) break;
       }
@@ -268,7 +294,9 @@ export class Workers {
     this.#source.report(finished.length);
     const stops = new Map<unknown, Outcome | undefined>();
     for (const [index, job] of finished.entries()) if (outcomes[index] !== "processed") stops.set(runOf(job), outcomes[index]);
-    // A recorded failure or postponement has ended the lease of its run, and another worker may have the rest by now.
+    // A run ends at its first message that is not processed. After a failure or a postponement, the inbox has ended the
+    // lease of the whole run, and another worker may have the rest by now. After `not_taken`, we give the rest back
+    // ourselves.
     await this.#leases.giveBack(left.filter((it) => stops.get(runOf(it)) === "not_taken"));
     return left.filter((it) => !stops.has(runOf(it)));
   }
