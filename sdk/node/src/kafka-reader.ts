@@ -5,6 +5,7 @@
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
 import { assignerFor } from "./kafka-assigner.js";
+import { RecordBuffer } from "./kafka-buffer.js";
 import { connectionAdviceFor, isFatal, textOf } from "./kafka-errors.js";
 import { Internals, keyOf, onFailedLookup, onLostOffset, type Library, type Stream } from "./kafka-library.js";
 import { pollSize, type CheckedOptions } from "./kafka-options.js";
@@ -38,6 +39,7 @@ export class Reader {
   readonly #starts = new Map<string, bigint>();
   readonly #readable = new Bell();
   #stream: Stream | undefined;
+  #buffer: RecordBuffer | undefined;
   /** Ends the current stream. */
   #interruption = new AbortController();
   #upkeep: Promise<void> | undefined;
@@ -105,11 +107,9 @@ export class Reader {
   }
 
   async #read(interrupted: AbortSignal): Promise<void> {
-    const size = pollSize(this.#settings);
     while (!interrupted.aborted) {
       const delivered = this.#delivered; // #startAnew() may replace it during the poll
-      const records: Kafka.Message[] = [];
-      for (let record; records.length < size && (record = this.#stream?.read()); ) records.push(record);
+      const records = this.#buffer?.takePoll() ?? [];
       if (records.length === 0) await this.#readable.wait(Infinity);
       else if (await this.#polls.deliver(records, interrupted)) {
         for (const { topic, partition, offset, leaderEpoch } of records) {
@@ -134,7 +134,8 @@ export class Reader {
   }
 
   #adopt(stream: Stream): void {
-    this.#stream = stream.on("error", this.#onError).on("readable", () => this.#readable.ring());
+    this.#stream = stream.on("error", this.#onError);
+    this.#buffer = new RecordBuffer(stream, pollSize(this.#settings), () => this.#readable.ring());
     if (this.#fallbackMode === "latest") this.#internals.shareStarts(stream, this.#starts);
   }
 
@@ -154,7 +155,7 @@ export class Reader {
   /** A stream gives up its topics when it has closed, which must not happen after the next one has opened. */
   async #closeStream(): Promise<void> {
     const stream = this.#stream;
-    this.#stream = undefined;
+    this.#stream = this.#buffer = undefined;
     if (stream && !stream.closed) await new Promise<void>((resolve) => stream.destroy().on("close", resolve));
   }
 
