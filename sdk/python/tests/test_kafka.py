@@ -5,11 +5,14 @@ import ctypes
 import json
 import os
 import signal
+import socket
 import struct
 import subprocess
 import sys
 import threading
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -38,7 +41,7 @@ class Topic:
     def __init__(self, producer: Any) -> None:
         self.producer, self.name = producer, uuid4().hex
         [broker] = producer.list_topics(self.name, PATIENCE).brokers.values()
-        self.config = {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": self.name}
+        self.config: dict[str, Any] = {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": self.name}
         if confluent_kafka.libversion()[1] >= 0x020C0000:  # with the older protocol, each join takes three seconds
             self.config["group.protocol"] = "consumer"
 
@@ -239,6 +242,35 @@ def test_settings_that_would_lose_messages_are_refused(setting: str, refused: li
         for it in accepted:
             with raises(ValueError, match="group.id must be set"):
                 consume(consumer, {setting: it, "test.mock.num.brokers": 1}, ["orders"])
+
+
+def test_a_broker_that_closes_each_connection_is_named_with_advice(topic: Topic, caplog: LogCaptureFixture) -> None:
+    """A broker does that if the client lacks TLS or a login. The application's own error_cb still gets each error."""
+
+    def refuse() -> None:
+        with suppress(OSError):
+            while True:
+                listener.accept()[0].close()
+
+    def outages() -> int:
+        return sum(it.code() == confluent_kafka.KafkaError._ALL_BROKERS_DOWN for it in errors)
+
+    errors: list[Any] = []
+    with socket.create_server(("127.0.0.1", 0)) as listener, started("psycopg2", size=2) as stack:
+        threading.Thread(target=refuse, daemon=True).start()
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+        topic.config |= {"bootstrap.servers": address, "error_cb": errors.append}
+        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: outages() >= 2))
+        listener.shutdown(socket.SHUT_RDWR)
+    assert caplog.text.count(f"check that {address} is running and reachable, and whether it needs TLS") == 1
+
+
+@mark.parametrize("name", ["sasl.jaas.config", "ssl.truststore.password", "sasl.pasword", "ssl.key.pem", "error_cb"])
+def test_a_refused_setting_is_not_quoted(name: str, topic: Topic) -> None:
+    config = topic.config | {"security.protocol": "ssl", name: topic.name}
+    with started("django") as stack, raises((confluent_kafka.KafkaException, TypeError)) as refusal:
+        consume(stack.consumer("billing", stack.book), config, ["orders"])
+    assert topic.name not in "".join(traceback.format_exception(refusal.value))
 
 
 def test_wrong_arguments_are_refused() -> None:

@@ -1,11 +1,14 @@
 """The calls of confluent-kafka. They block, and must come from one thread, because close() frees what poll() uses."""
 
 import logging
+import math
 import operator
+import time
 from typing import Any
 
 from .._message import Message
 from .identity import unidentified
+from .settings import addresses
 
 try:
     import confluent_kafka
@@ -16,6 +19,12 @@ except ModuleNotFoundError as missing:
 POLL_SECONDS = 0.1  # a stop waits this long for an empty poll
 # After the second, which comes with auto.offset.reset=error, librdkafka never fetches that partition again.
 FATAL = confluent_kafka.KafkaError._FATAL, confluent_kafka.KafkaError._AUTO_OFFSET_RESET
+ALL_BROKERS_DOWN = confluent_kafka.KafkaError._ALL_BROKERS_DOWN
+ADVICE_SECONDS = 30  # between two warnings that no broker answers; librdkafka reports that after each attempt
+NO_BROKER = (
+    "%s: no Kafka broker keeps a connection open: check that %s is running and reachable, "
+    "and whether it needs TLS (security.protocol), a SASL login or a client certificate"
+)
 
 log = logging.getLogger("sequential_inbox")
 
@@ -25,10 +34,21 @@ class Client:
         self.consumer, self.settings, self.topics = consumer, settings, topics
         self.kafka: Any = None
         self.records: list[Any] = []  # of the last poll
+        self.advised_at = -math.inf
 
     async def subscribe(self) -> None:
-        self.kafka = confluent_kafka.Consumer(self.settings)  # with OAuth, it waits for a token
+        own = self.settings.get("error_cb")
+        callback = self.on_error if own is None or callable(own) else own  # confluent-kafka refuses any other value
+        self.kafka = confluent_kafka.Consumer(self.settings | {"error_cb": callback})  # with OAuth, it waits for a token
         self.kafka.subscribe(self.topics)
+
+    def on_error(self, error: Any) -> None:
+        """A broker that misses TLS or a login just closes the connection, so librdkafka's own log cannot name the cause."""
+        if error.code() == ALL_BROKERS_DOWN and time.monotonic() > self.advised_at + ADVICE_SECONDS:
+            self.advised_at = time.monotonic()
+            log.warning(NO_BROKER, self.consumer, addresses(self.settings))
+        if own := self.settings.get("error_cb"):
+            own(error)
 
     async def poll(self, size: int) -> list[Message]:
         """Waits for one record, and adds those that have already arrived."""

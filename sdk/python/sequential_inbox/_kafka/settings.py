@@ -22,6 +22,11 @@ REFUSED = {
 BROKERS = "bootstrap.servers", "metadata.broker.list", "test.mock.num.brokers"  # without one, librdkafka would idle for ever
 
 
+def addresses(settings: Mapping[str, Any]) -> str:
+    """Returns the bootstrap brokers for the log. If one was given as a URL with a password, the result lacks that part."""
+    return next((str(settings[it]).rpartition("@")[2] for it in BROKERS if settings.get(it)), "")
+
+
 def complete(config: Mapping[str, Any]) -> dict[str, Any]:
     """Adds the defaults before the user's settings, so that those also win under another name, such as "topic.…"."""
     settings = {**DEFAULTS, **config}
