@@ -21,7 +21,7 @@ SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
 
 Single = Callable[[Job], Awaitable[Outcome]]
 # Waits between two steps, and returns false to stop. It learns whether the last one has finished a message.
-NextTurn = Callable[[bool], Awaitable[bool]]
+BetweenSteps = Callable[[bool], Awaitable[bool]]
 
 log = logging.getLogger("sequential_inbox")
 
@@ -38,12 +38,12 @@ class Batches:
         self.outcomes: list[Outcome] = []  # of run(), also if it is stopped or raises
         self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
 
-    async def run(self, next_turn: NextTurn | None = None) -> list[Outcome]:
+    async def run(self, between_steps: BetweenSteps | None = None) -> list[Outcome]:
         try:
             while self.todo:
                 finished = await self.step()
                 self.outcomes += [outcome for _, outcome in finished]
-                if self.todo and next_turn and not await next_turn(bool(finished)):
+                if self.todo and between_steps and not await between_steps(bool(finished)):
                     break
         finally:
             if self.exit:  # a signal handler may have raised it

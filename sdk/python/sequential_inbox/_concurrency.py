@@ -10,10 +10,9 @@ from ._batch_size import SMALLEST, BatchSize
 from ._bulk import lists_or_batches
 from ._errors import got_no_connection
 from ._message import Outcome
-from ._permits import Permit, Semaphore
+from ._permits import Caller, NoPermit, Permit, Semaphore
 from ._processor import Job, Processor
 from ._styles import Event, Task, join
-from ._turns import Stalled, Turns
 
 BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
 
@@ -31,22 +30,22 @@ class ConcurrentCall:
 
     async def run(self) -> list[Outcome]:
         consumer = self.consumer
-        in_turn = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
+        batches = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
         if not self.todo or not (semaphore := semaphore_for_caller(consumer)):
-            return await in_turn.run()
-        turns = Turns(consumer, semaphore, may_skip=consumer.concurrency == 1)
+            return await batches.run()
+        caller = Caller(semaphore, consumer, consumer._style, may_skip=consumer.concurrency == 1)
         if (tasks := self.count_tasks(semaphore)) > 1:
-            return await self.run_side_by_side(turns, tasks)
-        with Permit(semaphore) as permit:
-            await turns.take(permit, wake := consumer._style.event())
-            return await turns.note(permit, in_turn.run(partial(self.next_turn, turns, permit, wake)))
+            return await self.run_side_by_side(caller, tasks)
+        with caller.new_permit() as permit:
+            await caller.acquire(permit, wake := consumer._style.event())
+            return await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
 
-    async def next_turn(self, turns: Turns, permit: Permit, wake: Event, has_finished: bool) -> bool:
+    async def next_permit(self, caller: Caller, permit: Permit, wake: Event, has_finished: bool) -> bool:
         """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
         if has_finished:  # a batch or a list also fails without an error in an outage
-            turns.note_success(permit)
+            caller.note_success(permit)
         permit.queue_again()
-        return await turns.take(permit, wake, lambda: not self.errors)
+        return await caller.acquire(permit, wake, lambda: not self.errors)
 
     def count_tasks(self, semaphore: Semaphore) -> int:
         if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
@@ -54,26 +53,26 @@ class ConcurrentCall:
         useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
         return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
-    async def run_side_by_side(self, turns: Turns, tasks: int) -> list[Outcome]:
+    async def run_side_by_side(self, caller: Caller, tasks: int) -> list[Outcome]:
         """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
         for it in self.jobs:
             it.has_other_tasks = True
         while self.todo:
             finished = len(self.outcomes)
-            await self.run_tasks(turns, max(tasks - len(self.refusals), 1))
+            await self.run_tasks(caller, max(tasks - len(self.refusals), 1))
             if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
                 raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
             if len(self.outcomes) == finished:
                 raise self.refusals[-1]
         return [self.outcomes[index] for index in range(len(self.jobs))]
 
-    async def run_tasks(self, turns: Turns, count: int) -> None:
+    async def run_tasks(self, caller: Caller, count: int) -> None:
         style, even_share = self.consumer._style, math.ceil(len(self.jobs) / count)
         self.wakes = [style.event() for _ in range(count)]
         tasks: list[Task] = []
         try:
             for slot, wake in enumerate(self.wakes):
-                tasks.append(style.start_beside(self.run_task(turns, wake, even_share), slot))
+                tasks.append(style.start_beside(self.run_task(caller, wake, even_share), slot))
             await self.wait_for(tasks)
         except BaseException as error:  # such as Ctrl-C, or the cancellation of our own task
             self.errors.append(error)
@@ -95,15 +94,15 @@ class ConcurrentCall:
             if not it.is_set():
                 it.set()
 
-    async def run_task(self, turns: Turns, wake: Event, even_share: int) -> None:
+    async def run_task(self, caller: Caller, wake: Event, even_share: int) -> None:
         try:
             has_connection = True
             while has_connection and self.has_work():
-                with Permit(turns.semaphore) as permit:
-                    if await turns.take(permit, wake, self.has_work):
+                with caller.new_permit() as permit:
+                    if await caller.acquire(permit, wake, self.has_work):
                         share = self.take_share(min(self.size.messages(), even_share))
-                        has_connection = await self.run_share(share, turns, permit, wake)
-        except Stalled as error:
+                        has_connection = await self.run_share(share, caller, permit, wake)
+        except NoPermit as error:
             self.refusals.append(error)
         except BaseException as error:  # the wait was cancelled
             self.errors.append(error)
@@ -111,13 +110,13 @@ class ConcurrentCall:
             self.wake_tasks()
             self.consumer._style.close_connections()
 
-    async def run_share(self, share: list[int], turns: Turns, permit: Permit, wake: Event) -> bool:
-        """Returns false if it has got no turn or no connection, and has handed the rest of the share to the other tasks."""
+    async def run_share(self, share: list[int], caller: Caller, permit: Permit, wake: Event) -> bool:
+        """Returns false if it has got no permit or no connection, and has handed the rest of the share to the other tasks."""
         batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
         try:
-            await turns.note(permit, batches.run(partial(self.next_turn, turns, permit, wake)))
+            await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
-            if isinstance(error, Stalled) or (isinstance(error, Exception) and got_no_connection(error)):
+            if isinstance(error, NoPermit) or (isinstance(error, Exception) and got_no_connection(error)):
                 self.refusals.append(error)
                 self.todo.appendleft(share[len(batches.outcomes) :])
                 return False
@@ -135,13 +134,13 @@ class ConcurrentCall:
         return sorted(share)
 
 
-async def deliver_in_turn(consumer: Processor[Any], job: Job) -> Outcome:
+async def deliver_with_permit(consumer: Processor[Any], job: Job) -> Outcome:
     if not (semaphore := semaphore_for_caller(consumer)):
         return await consumer._deliver(job)
-    turns = Turns(consumer, semaphore, may_skip=True)
-    with Permit(semaphore) as permit:
-        await turns.take(permit, consumer._style.event())
-        return await turns.note(permit, consumer._deliver(job))
+    caller = Caller(semaphore, consumer, consumer._style, may_skip=True)
+    with caller.new_permit() as permit:
+        await caller.acquire(permit, consumer._style.event())
+        return await caller.run(permit, consumer._deliver(job))
 
 
 def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
@@ -152,7 +151,7 @@ def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
 
 
 def groups(jobs: list[Job]) -> list[list[int]]:
-    """Returns the indexes of the messages that must run in turn, the longest group first.
+    """Returns the indexes of the messages that must run one after the other, the longest group first.
 
     Those are the messages of one context. An id that occurs in two contexts joins their groups: otherwise a race would
     decide which message is the duplicate, or the second would find the handler of the first still running (W21).

@@ -7,7 +7,7 @@ from contextlib import nullcontext
 from ._backpressure import MESSAGES_PER_WAIT, Backpressure
 from ._batch_size import SMALLEST, BatchSize, FixedSize
 from ._bulk import lists_or_batches
-from ._concurrency import ConcurrentCall, deliver_in_turn
+from ._concurrency import ConcurrentCall, deliver_with_permit
 from ._message import Message, Outcome
 from ._policy import MAX_MESSAGES, Handler, check_count, unwrap_bulk
 from ._processor import Processor
@@ -35,19 +35,19 @@ class AnyStyle(Processor[Handler]):
         """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
         return any(it.is_alive() for it in self._works.copy()) and not any(it() for it in self._stall_checks.copy())
 
-    def _takes_turns(self) -> bool:
+    def _needs_permits(self) -> bool:
         """One consumer's `concurrency` binds all of its pool, or the others would use up the spare connection (W42)."""
         return self.concurrency > 1 or self._semaphore().limit is not None
 
     async def _process(self, message: Message) -> Outcome:
         job = self._prepare(message)
-        outcome = await (deliver_in_turn(self, job) if self._takes_turns() else self._deliver(job))
+        outcome = await (deliver_with_permit(self, job) if self._needs_permits() else self._deliver(job))
         await self._tell_workers([outcome])
         return outcome
 
     async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
         jobs = [self._prepare(it) for it in messages]
-        if self._takes_turns():
+        if self._needs_permits():
             outcomes = await ConcurrentCall(self, self._reader_size, jobs).run()
         else:
             outcomes = await lists_or_batches(self, self._reader_size, jobs, self._deliver).run()

@@ -7,7 +7,7 @@ import os
 import threading
 import time
 
-FIRST_TURN_SECONDS = 1
+INVITATION_SECONDS = 1
 
 
 class Gate:
@@ -29,7 +29,7 @@ class Gate:
                 if self.is_closed:
                     self.waiting.add(poller)
                     return False
-                if self.invited and time.monotonic() < self.opened_at + FIRST_TURN_SECONDS:
+                if self.invited and time.monotonic() < self.opened_at + INVITATION_SECONDS:
                     return False
             self.polling.add(poller)
             return True

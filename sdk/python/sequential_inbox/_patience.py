@@ -9,8 +9,9 @@ from ._errors import CommitWaits
 from ._styles import Style
 
 MARGIN_SECONDS = 10
-TURN_SECONDS = 1  # a longer wait could outlast a lease or the idle_in_transaction_session_timeout, which uses an attempt
-TURN_STEPS = 20
+# A longer wait could outlast a lease or the idle_in_transaction_session_timeout, which uses an attempt.
+TRIAL_WAIT_SECONDS = 1
+TRIAL_WAIT_STEPS = 20
 
 
 class Patience:
@@ -28,13 +29,13 @@ class Commits(Patience):
     def __init__(self) -> None:
         self.trial = threading.Lock()  # nobody blocks on it, so it suits tasks and greenlets too
 
-    async def await_turn(self, style: Style, takes_it: bool = False) -> bool:
+    async def wait_for_trial(self, style: Style, claims: bool = False) -> bool:
         """Returns whether the caller holds `trial`."""
-        for _ in range(TURN_STEPS):
-            is_trial = takes_it and self.misses > 0
+        for _ in range(TRIAL_WAIT_STEPS):
+            is_trial = claims and self.misses > 0
             if self.trial.acquire(blocking=False) if is_trial else not self.trial.locked():
                 return is_trial
-            await style.wait(style.event(), TURN_SECONDS / TURN_STEPS)
+            await style.wait(style.event(), TRIAL_WAIT_SECONDS / TRIAL_WAIT_STEPS)
         raise CommitWaits("an earlier COMMIT is still waiting, probably for the synchronous standby")
 
 

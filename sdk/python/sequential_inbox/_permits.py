@@ -1,29 +1,63 @@
-"""A fair semaphore for each pool, which process(), process_batch() and the workers of all its consumers share (W42).
+"""Shares the connections of a pool among process(), process_batch() and the workers of all its consumers (W42).
 
-Without it, they could hold all connections, and a handler that needs a second one would wait until the pool's timeout.
-The semaphore is a queue whose first `limit` entries are granted, not counting workers beyond their own limit. A release
-admits at most one entry, so it displaces none. Threads need no lock, because each access to the queue is atomic.
+Without a limit, they could hold all connections, and a handler that needs a second one would wait until the pool's
+timeout. Each pool therefore has a fair semaphore, with a *permit* for each connection but one.
+
+A call waits for its permit without a time limit, because the handlers that hold the permits may only be slow. There are
+two exceptions, and the first that applies counts:
+
+| no call with a permit has succeeded for | and | the waiting call |
+|---|---|---|
+| 10 seconds plus the holders' longest lease | no call of its own consumer holds a permit | goes on without one |
+| 10 seconds | a call with a permit has met an outage meanwhile | raises NoPermit |
+
+The first exception ends a deadlock: the running handlers may be waiting for this very call, in another thread or task.
+Only one call at a time goes on without a permit, and it counts as a holder, because the pool has one free connection.
 """
 
+import logging
 import math
 import os
-from collections.abc import Callable
+import time
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Self
+from typing import Any, Self, TypeVar
 from weakref import WeakKeyDictionary
 
+from ._deadline import PROMPT_SECONDS
+from ._errors import is_outage
+from ._policy import Policy
 from ._styles import Event, Style
+
+LOOK_SECONDS = 1  # how often a waiting call checks the two exceptions, once nothing has succeeded for 10 seconds
+SKIPPING = (
+    "%s: a call goes on without a permit for the pool, because no call has succeeded for the lease plus 10 seconds: "
+    "if handlers wait for it in another thread, let them call it directly"
+)
+NO_PERMIT = "the call has got no permit for the pool, because the calls that hold them have met an outage of the database"
+
+T = TypeVar("T")
+
+log = logging.getLogger("sequential_inbox")
+
+
+class NoPermit(ConnectionError):
+    pass
 
 
 class Semaphore:
+    """A queue of permits, of which the first `limit` are granted.
+
+    A release admits at most one waiting permit, so it never displaces one that is granted. Threads need no lock, because
+    each access to the queue is atomic.
+    """
+
     def __init__(self) -> None:
         self.queue: dict[Permit, None] = {}  # an ordered set
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
         self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
-        # The rest is about its calls: see _turns.py.
-        self.succeeded_at = self.outage_at = -math.inf
-        self.running: dict[Permit, tuple[str, float]] = {}  # the consumer's name and lease for each turn
-        self.skipper: dict[None, Permit] = {}  # the call that goes on without a permit; setdefault() is atomic
+        self.succeeded_at = self.outage_at = -math.inf  # the last success and the last outage of a call with a permit
+        self.skipper: dict[None, Permit] = {}  # that of the call which has skipped the queue; setdefault() is atomic
 
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
@@ -33,15 +67,24 @@ class Semaphore:
         queue, limit = list(self.queue), self.limit
         if limit is None:
             return queue
-        surplus = set([it for it in queue if it.is_for_worker][max(limit - 1, 1) :])
-        skipper = list(self.skipper.values())
-        return (skipper + [it for it in queue if it not in surplus and it not in skipper])[:limit]
+        granted, left_for_workers = list(self.skipper.values()), max(limit - 1, 1)
+        skipper = granted[0] if granted else None
+        for it in queue:
+            if len(granted) >= limit:
+                break
+            left_for_workers -= it.is_for_worker
+            if it is not skipper and not (it.is_for_worker and left_for_workers < 0):
+                granted.append(it)
+        return granted
 
     def is_contended(self) -> bool:
         return len(self.queue) > (self.limit or math.inf)
 
     def admit_caller(self) -> bool:
-        """A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too."""
+        """Returns false if the current thread or task must run without a permit, because it is a handler that has one.
+
+        Such a handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too.
+        """
         own = [it.semaphore for it in held.get() if it in it.semaphore.queue]
         if self in own:
             return False
@@ -51,10 +94,10 @@ class Semaphore:
 
 
 class Permit:
-    """Queues when it is created. Release it, whether it was granted or not."""
+    """Joins the semaphore's queue when it is created. Release it, whether it was granted or not."""
 
-    def __init__(self, semaphore: Semaphore, is_for_worker: bool = False) -> None:
-        self.semaphore, self.is_for_worker = semaphore, is_for_worker
+    def __init__(self, semaphore: Semaphore, consumer: Policy[Any], is_for_worker: bool = False) -> None:
+        self.semaphore, self.consumer, self.is_for_worker = semaphore, consumer, is_for_worker
         self.wake: Event | None = None  # only during wait()
         semaphore.queue[self] = None
 
@@ -69,7 +112,7 @@ class Permit:
         is_granted = self.is_granted()
         while (is_wanted := is_needed()) and not is_granted and (seconds := seconds_left()) > 0:
             await style.wait(wake, seconds)
-            if wake.is_set():  # each look reads the whole queue
+            if wake.is_set():  # only a release can grant it, and that sets `wake`
                 wake.clear()
                 is_granted = self.is_granted()
         self.wake = None
@@ -83,7 +126,7 @@ class Permit:
         return self.semaphore.skipper.get(None) is self
 
     def queue_again(self) -> None:
-        """Lets those that wait go first. Call wait() afterwards."""
+        """Lets the permits that are waiting go first. Call wait() afterwards."""
         if self.semaphore.is_contended() or self.has_skipped():
             self.release()
             self.semaphore.queue[self] = None
@@ -101,12 +144,78 @@ class Permit:
     def release(self) -> None:
         """A second call does no harm."""
         self.semaphore.queue.pop(self, None)
-        self.semaphore.running.pop(self, None)
         if self.has_skipped():
             self.semaphore.skipper.clear()
         for it in self.semaphore.granted() if self.semaphore.limit else ():
             if wake := it.wake:
                 wake.set()
+
+
+class Caller:
+    """One call that asks for permits. It applies the two exceptions at the top of this file.
+
+    A call with several tasks may not skip the queue. It comes from a broker's loop, for which no handler waits.
+    """
+
+    def __init__(self, semaphore: Semaphore, consumer: Policy[Any], style: Style, may_skip: bool) -> None:
+        self.semaphore, self.consumer, self.style, self.may_skip = semaphore, consumer, style, may_skip
+        self.started_at = time.monotonic()
+
+    def new_permit(self) -> Permit:
+        return Permit(self.semaphore, self.consumer)
+
+    async def acquire(self, permit: Permit, wake: Event, is_needed: Callable[[], bool] = lambda: True) -> bool:
+        """Returns false if the permit is no longer needed. Set `wake` when that happens."""
+        while not await permit.wait(self.style, wake, is_needed, self.seconds_to_wait):
+            if not is_needed():
+                return False
+            if self.can_skip() and permit.skip():
+                log.warning(SKIPPING, self.consumer.name)
+                break
+            if self.must_fail():
+                raise NoPermit(NO_PERMIT)
+        return True
+
+    async def run(self, permit: Permit, transactions: Awaitable[T]) -> T:
+        """Awaits the transactions, and lets the waiting calls know whether the last one has succeeded or met an outage.
+
+        A call that has skipped the queue reports neither, because its result does not show whether the queue moves.
+        """
+        try:
+            result = await transactions
+        except Exception as error:
+            if is_outage(error) and not isinstance(error, NoPermit) and not permit.has_skipped():
+                self.semaphore.outage_at = time.monotonic()
+            raise
+        self.note_success(permit)
+        return result
+
+    def note_success(self, permit: Permit) -> None:
+        if not permit.has_skipped():
+            self.semaphore.succeeded_at = time.monotonic()
+
+    def quiet_since(self) -> float:
+        return max(self.started_at, self.semaphore.succeeded_at)
+
+    def stall_seconds(self) -> float:
+        """Returns for how much longer than 10 seconds nothing has succeeded. Before that, the result is negative."""
+        return time.monotonic() - self.quiet_since() - PROMPT_SECONDS
+
+    def can_skip(self) -> bool:
+        if not self.may_skip or self.semaphore.skipper:
+            return False
+        holders = self.semaphore.granted()
+        if any(it.consumer.name == self.consumer.name and not it.is_for_worker for it in holders):
+            return False
+        return self.stall_seconds() >= max((it.consumer.lease.total_seconds() for it in holders), default=0)
+
+    def must_fail(self) -> bool:
+        return self.stall_seconds() >= 0 and self.semaphore.outage_at > self.quiet_since()
+
+    def seconds_to_wait(self) -> float:
+        if (stall := self.stall_seconds()) < 0:
+            return -stall
+        return 0 if self.can_skip() or self.must_fail() else LOOK_SECONDS
 
 
 def semaphore_of(pool: object) -> Semaphore:

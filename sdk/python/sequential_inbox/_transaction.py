@@ -121,14 +121,14 @@ class Transactions(Policy[Handler], ABC):
         """
         failure, commits = None, None if is_local else commits_of(self._pool_key())
         if commits:  # or a handler would run in vain
-            await commits.await_turn(self._style)
+            await commits.wait_for_trial(self._style)
         try:
             async with self._begin(deadline, isolation) as transaction:
                 try:
                     yield transaction
                     if not transaction.is_intact():  # psycopg and Django would skip the COMMIT in silence
                         raise ConnectionError(NOT_COMMITTED)
-                    is_trial = commits and transaction.is_outermost and await commits.await_turn(self._style, takes_it=True)
+                    is_trial = commits and transaction.is_outermost and await commits.wait_for_trial(self._style, claims=True)
                 except BaseException as error:
                     failure = error
                     deadline.expect_rollback()

@@ -149,12 +149,13 @@ class Workers:
         Returns false at a stop, or if there are messages to give back first.
         """
         semaphore = self.consumer._semaphore()
-        self.permits.append(first := Permit(semaphore, is_for_worker=True))
+        self.permits.append(first := Permit(semaphore, self.consumer, is_for_worker=True))
         if not first.is_granted():
             gate.leave(self)  # a suspect that holds the permit must not wait for this poll
         if not await first.wait(self.style, self.permit_wake, lambda: not (self.is_stopping() or self.leases.owed)):
             return False
-        self.permits += [Permit(semaphore, is_for_worker=True) for _ in range(self.concurrency - len(self.workers) - 1)]
+        others = self.concurrency - len(self.workers) - 1
+        self.permits += [Permit(semaphore, self.consumer, is_for_worker=True) for _ in range(others)]
         self.release_permits(keep=max(len(set(semaphore.granted()).intersection(self.permits)), 1))
         return True
 

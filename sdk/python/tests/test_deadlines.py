@@ -68,7 +68,7 @@ def test_the_command_timeout_of_asyncpg_does_not_end_a_commit() -> None:
 
 
 @mark.parametrize("name", NAMES)
-def test_a_commit_that_does_not_get_its_turn_uses_no_attempt(name: str) -> None:
+def test_a_commit_that_waits_in_vain_for_the_trial_uses_no_attempt(name: str) -> None:
     async def handle(db: Any, message: Message) -> None:
         await stack.book(db, message)
         commits.trial.acquire()
@@ -77,7 +77,7 @@ def test_a_commit_that_does_not_get_its_turn_uses_no_attempt(name: str) -> None:
         commits.trial.release()
         return await type(consumer)._postpone(consumer, *arguments)
 
-    with started(name) as stack, patch("sequential_inbox._patience.TURN_SECONDS", 0):
+    with started(name) as stack, patch("sequential_inbox._patience.TRIAL_WAIT_SECONDS", 0):
         consumer, commits = stack.consumer("plain", handle), commits_of(stack.consumer("other", handle)._pool_key())
         with patch.object(consumer, "_postpone", postpone):
             assert (stack.run(consumer.process(Message("m"))), ledger()) == ("postponed", [])

@@ -1,4 +1,4 @@
-"""Interrupts a call at each of its round trips in turn. Whatever is reported, then or later, must be committed.
+"""Interrupts a call at one round trip after the other. Whatever is reported, then or later, must be committed.
 
 The relay holds the server's answer back until the interruption has happened, so no test waits for a clock.
 """

@@ -4,34 +4,68 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 from pytest import mark, raises
 from sequential_inbox import Message
-from sequential_inbox._permits import Permit, Semaphore
+from sequential_inbox._permits import Caller, NoPermit, Permit, Semaphore
+from sequential_inbox._policy import Policy
+from sequential_inbox._styles import Threads, finish
 
 from stacks import NAMES, settled, started
 from support import NEVER, PATIENCE, ledger, messages, stored, until, value
 
 LIMIT = timedelta(seconds=PATIENCE)
+STRANGER = Policy("stranger", print, lease=NEVER)
 
 
 def test_permits_are_granted_in_order() -> None:
     (semaphore := Semaphore()).fit(3)
-    first, second, abandoned, fourth = (Permit(semaphore) for _ in range(4))
+    first, second, abandoned, fourth = (Permit(semaphore, STRANGER) for _ in range(4))
     abandoned.release()
     assert semaphore.granted() == [first, second]
     first.release()
-    assert not Permit(semaphore).is_granted() and semaphore.granted() == [second, fourth]
+    assert not Permit(semaphore, STRANGER).is_granted() and semaphore.granted() == [second, fourth]
 
 
 def test_a_worker_beyond_the_limit_holds_up_no_task_and_keeps_its_place() -> None:
     (semaphore := Semaphore()).fit(3)
-    busy, waiting, task, _ = (Permit(semaphore, is_for_worker=it) for it in (True, True, False, False))
+    busy, waiting, task, _ = (Permit(semaphore, STRANGER, is_for_worker=it) for it in (True, True, False, False))
     assert semaphore.granted() == [busy, task]
     busy.release()
     assert semaphore.granted() == [waiting, task]
+
+
+@mark.parametrize(("holder", "is_for_worker", "outage_at", "end"), [
+    ("other", False, None, ("skips", 55)),
+    ("own", True, None, ("skips", 55)),
+    ("own", False, None, ("is granted", 1000)),
+    ("own", False, 2, ("raises", 10)),
+    ("other", False, 20, ("raises", 20)),
+])
+def test_what_ends_the_wait(holder: str, is_for_worker: bool, outage_at: int | None, end: tuple[str, int]) -> None:
+    """The only permit is held for 1,000 seconds, with a lease of 45. Each wait moves the clock by one second."""
+    clock: SimpleNamespace = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    (semaphore := Semaphore()).fit(2)
+    busy = Permit(semaphore, Policy(holder, print, lease=timedelta(seconds=45)), is_for_worker)
+
+    async def wait(event: threading.Event, seconds: float) -> None:
+        clock.now += 1
+        if clock.now == outage_at:
+            semaphore.outage_at = clock.now
+        if clock.now == 1000:
+            busy.release()
+
+    with patch("sequential_inbox._permits.time", clock), patch.object(style := Threads(), "wait", wait):
+        caller = Caller(semaphore, Policy("own", print), style, may_skip=True)
+        try:
+            finish(caller.acquire(permit := caller.new_permit(), style.event()))
+            result = "skips" if permit.has_skipped() else "is granted"
+        except NoPermit:
+            result = "raises"
+    assert (result, clock.now) == end
 
 
 @mark.parametrize("name", [it for it in NAMES if it != "django"])
@@ -80,7 +114,7 @@ def test_a_small_pool_keeps_the_connections_of_the_workers(name: str, contexts: 
 
 
 @mark.parametrize("name", ["pool", "async_pool"])
-def test_workers_with_long_jobs_leave_the_loop_a_turn(name: str) -> None:
+def test_workers_with_long_jobs_leave_the_loop_a_permit(name: str) -> None:
     async def handle(db: Any, message: Message) -> None:
         if message.id in list("abcd"):
             begun.add(message.id)
@@ -167,7 +201,7 @@ def test_a_consumer_without_concurrency_leaves_the_spare_connection_too(name: st
 
     with started(name, 3) as stack:
         semaphore = stack.consumer("other", stack.book, concurrency=16)._semaphore()
-        busy = [Permit(semaphore), Permit(semaphore)]
+        busy = [Permit(semaphore, STRANGER), Permit(semaphore, STRANGER)]
         stack.run_together(receive(), release())
     assert (ledger(), list(semaphore.queue)) == (["a"], busy[1:])
 
@@ -208,7 +242,7 @@ def test_a_stop_or_a_cancellation_ends_the_wait_for_a_permit() -> None:
     async def run() -> None:
         consumer, stop = stack.consumer("plain", stack.book, concurrency=2), asyncio.Event()
         semaphore = consumer._semaphore()
-        busy = [Permit(semaphore), Permit(semaphore)]
+        busy = [Permit(semaphore, STRANGER), Permit(semaphore, STRANGER)]
         await consumer.put(Message("stored"))
         work = asyncio.create_task(consumer.work(4, stop))
         calls = [asyncio.create_task(consumer.process_batch(messages(it))) for it in ("a", "bc")]
@@ -229,11 +263,11 @@ def test_a_call_ends_although_one_of_its_tasks_has_got_no_permit() -> None:
 
     async def handle(db: Any, message: Message) -> None:
         if message.id == "a":
-            Permit(consumer._semaphore())
+            Permit(consumer._semaphore(), STRANGER)
 
     with started("async_pool", 3) as stack:
         consumer = stack.consumer("plain", handle, concurrency=2)
-        Permit(consumer._semaphore())
+        Permit(consumer._semaphore(), STRANGER)
         assert stack.run(asyncio.wait_for(consumer.process_batch(messages("ab")), PATIENCE)) == ["processed"] * 2
 
 
