@@ -1,10 +1,23 @@
 """Consumers for sequential_inbox, a transactional inbox for PostgreSQL.
 
-Comments cite rules such as W1, which tests/conformance/clients.md in the repository defines for all clients.
+The rest of this text is for maintainers. Comments cite rules such as W1, which tests/conformance/clients.md in the
+repository defines for the clients in all languages.
 
-The rules are written as coroutines, and _styles.py runs them with threads or with asyncio. A consumer derives from one class
-for each duty: Policy, Transactions, Inbox, HandlerRunner and Processor. _batches.py, _bulk.py, _concurrency.py and _workers.py
-call the consumer. _psycopg.py, django.py and sqlalchemy.py only supply the transaction. kafka.py is the broker's loop.
+The logic is written once, as coroutines, and _styles.py runs it with threads or with asyncio. A consumer derives from one
+class for each duty: Policy has the options, Transactions begins and commits, Inbox calls the SQL functions, HandlerRunner
+runs the handler, and Processor takes one message from its start to its outcome. _batches.py, _bulk.py, _concurrency.py and
+_workers.py build on that. _psycopg.py, django.py and sqlalchemy.py only supply the transaction. kafka.py reads from the
+broker.
+
+| term | meaning |
+|---|---|
+| reader | the loop that passes a broker's messages to the consumer |
+| worker | a thread or task of work(), which runs the messages that the inbox has stored |
+| take | the call of inbox_take(), which decides whether a message may run now |
+| batch | several messages in one transaction, with one call of the handler for each |
+| list | several messages in one transaction, with one call of a bulk handler for all |
+| outage | a failure that says nothing about the message, and therefore uses none of its attempts |
+| suspect | a stored message that was leased during a crash, and may have caused it |
 """
 
 from importlib import import_module

@@ -1,6 +1,8 @@
-"""Lets the broker's reader store messages more slowly than busy workers drain them (W31).
+"""Slows the broker's loop down while the workers are draining stored messages (W31).
 
-A stored message costs several times as much as one that runs directly, so the workers would never catch up otherwise.
+While a context has a stored message, the inbox stores its new messages too. A stored message costs several times as much as
+one that runs directly, so the workers would never catch up with a loop that reads at full speed. Each message that the
+workers finish therefore earns a credit, and the loop pays PRICE credits for each message that it has stored.
 """
 
 import math
@@ -10,7 +12,7 @@ from collections.abc import Callable
 
 from ._styles import Event, Style
 
-PRICE = 2  # the finished messages for which a stored one waits
+PRICE = 2  # for each stored message, the loop waits until the workers have finished this many
 SECONDS_EACH = 0.1
 SECONDS_IN_ALL = 1
 MESSAGES_PER_WAIT = round(SECONDS_IN_ALL / SECONDS_EACH)
@@ -42,8 +44,11 @@ class Backpressure:
             return spent
 
     async def yield_to_workers(self, stored: int, is_bulk: bool) -> None:
-        longest_gap = SECONDS_IN_ALL if is_bulk else SECONDS_EACH  # a list takes longer, but finishes hundreds at once
-        if time.monotonic() > self.finished_at + longest_gap:  # slow handlers gain nothing from it
+        """Waits until the workers have paid for that many stored messages, or are idle, but at most SECONDS_IN_ALL."""
+        # A call of a bulk handler takes longer than a single message, but finishes hundreds at once.
+        longest_gap = SECONDS_IN_ALL if is_bulk else SECONDS_EACH
+        # Workers with slow handlers would not get faster if the loop waited.
+        if time.monotonic() > self.finished_at + longest_gap:
             return
         owed, end = PRICE * stored, time.monotonic() + min(SECONDS_EACH * stored, SECONDS_IN_ALL)
         self.readers.add(wake := self.style.event())

@@ -1,4 +1,8 @@
-"""Lets messages share a transaction (W34 to W37). A batch is only a shortcut: what goes wrong runs again by itself."""
+"""Lets several messages share a transaction (W34 to W37).
+
+A batch is only a shortcut. If anything goes wrong, it is rolled back, and the message to blame runs again in a transaction
+of its own, where its failure can be recorded.
+"""
 
 import logging
 import time
@@ -17,26 +21,26 @@ from ._values import content, payload_size
 
 MAX_PAYLOAD_BYTES = 4 * 2**20
 FALLS_TO_LOG = 3
-SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout
+SLOW_HANDLER_SECONDS = 0.018  # just below the lock_timeout of 20 ms that a batch runs with
 
 Single = Callable[[Job], Awaitable[Outcome]]
-# Waits between two steps, and returns false to stop. It learns whether the last one has finished a message.
+# Runs between two transactions, and returns false to stop. Its argument says whether the last one has finished a message.
 BetweenSteps = Callable[[bool], Awaitable[bool]]
 
 log = logging.getLogger("sequential_inbox")
 
 
 class Unfit(Exception):
-    """The handler may not have run as it would by itself."""
+    """Rolls a batch back, because a handler may have behaved differently than in a transaction of its own."""
 
 
 class Batches:
-    """Works through a list of messages. `process` runs one by itself."""
+    """Works through the messages in `todo`, in order. `process` runs one message in a transaction of its own."""
 
     def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> None:
         self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
-        self.outcomes: list[Outcome] = []  # of run(), also if it is stopped or raises
-        self.exit: SystemExit | None = None  # from a batch, where no failure can be recorded
+        self.outcomes: list[Outcome] = []  # those that run() has got so far, also if it is stopped or raises
+        self.exit: SystemExit | None = None  # a SystemExit from a batch, which run() raises only at its end
 
     async def run(self, between_steps: BetweenSteps | None = None) -> list[Outcome]:
         try:
@@ -46,12 +50,15 @@ class Batches:
                 if self.todo and between_steps and not await between_steps(bool(finished)):
                     break
         finally:
-            if self.exit:  # a signal handler may have raised it
+            if self.exit:  # the SystemExit may come from a signal handler, so it must not be swallowed
                 raise self.exit
         return self.outcomes
 
     async def step(self) -> list[tuple[Job, Outcome]]:
-        """Removes the next message or batch from `todo`. After a failed batch, or if it raises, it has removed none."""
+        """Runs one transaction, and moves its messages from `todo` to the result.
+
+        If a batch fails, or this method raises, the messages stay in `todo`.
+        """
         group = self.next_group()
         outcomes = await self.run_together(group) if group else [await self.run_single(self.todo[0])]
         return [(self.todo.popleft(), it) for it in outcomes]
@@ -78,6 +85,7 @@ class Batches:
         return outcome
 
     async def run_together(self, group: list[Job]) -> list[Outcome]:
+        """Returns no outcomes if the batch was rolled back. The messages to blame are then marked as `runs_alone`."""
         consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
         deadline, to_blame, reached = consumer._deadline(), group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
@@ -91,7 +99,7 @@ class Batches:
                     with spans[index]:
                         await self.handle(transaction, job)
                 to_blame, reached = group, len(group)
-                if any(taken):  # deferred triggers must not meet the short lock_timeout
+                if any(taken):  # COMMIT runs deferred triggers, which must not meet the batch's short lock_timeout
                     await consumer._done(transaction, own_lock_timeout)
         except BaseException as error:
             if consumer._is_interruption(error):
@@ -136,12 +144,17 @@ def within_payload_limit(group: list[Job]) -> list[Job]:
 
 
 def arrays(group: list[Job]) -> Arguments:
-    """Returns the arguments of inbox_take_batch(). It takes the content of all messages or of none."""
+    """Returns the arguments of inbox_take_batch().
+
+    That function takes the content of all messages or of none. The inbox already has the content of a polled message, so it
+    is left out if all messages are polled.
+    """
     names = {"id": "ids", "context": "contexts", "type": "types", "position": "positions"}
     rows = [it.arguments for it in group]
     if not all(it.is_polled for it in group):
         names |= {"payload": "payloads", "payload_text": "payload_texts", "message_key": "message_keys", "headers": "headers"}
         rows = [{**it.arguments, **content(it.message)} if it.is_polled else with_trace(it.arguments) for it in group]
     columns = {plural: [it.get(name) for it in rows] for name, plural in names.items()}
-    # Without its array, a NULL payload would be an omitted one, and not a tombstone.
+    # `payloads` is passed even if all are NULL. That means tombstones, whereas a missing array means that the content is
+    # omitted.
     return {name: it for name, it in columns.items() if name in ("ids", "payloads") or it.count(None) < len(it)}

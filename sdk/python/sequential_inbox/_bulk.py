@@ -1,4 +1,7 @@
-"""Passes lists to a bulk handler, and splits a list that fails until the bad message runs by itself (W43)."""
+"""Passes lists of messages to a bulk handler, and splits a list that fails until the bad message runs by itself (W43).
+
+The handler's error can name the bad message in `about`. That *hint* shortens the search.
+"""
 
 import logging
 import math
@@ -15,12 +18,16 @@ from ._processor import Job, Processor, Search, Stage, is_blameless
 from ._telemetry import Ending
 
 PARTS = 8
-MAX_HINTS = 2  # if every message fails, more would take each over twice as often as a search without hints
+# If every message of a list fails, more hints than this would run each message over twice as often as a search without
+# hints.
+MAX_HINTS = 2
 
 log = logging.getLogger("sequential_inbox")
 
 
 class Lists(Batches):
+    """Works through messages like Batches, but calls a bulk handler once for all messages of a transaction."""
+
     async def step(self) -> list[tuple[Job, Outcome]]:
         finished = await super().step()
         for job, outcome in finished:
@@ -29,7 +36,10 @@ class Lists(Batches):
         return finished
 
     def count_success(self, search: Search) -> None:
-        """Warns once for each reason, so that a chance deadlock does not use up the warning about a handler's bug."""
+        """Warns if all messages of a failed list have now succeeded, so that none of them was the cause.
+
+        It warns once for each reason, so that a chance deadlock does not use up the warning about a handler's bug.
+        """
         search.left -= 1
         if search.left == 0 and self.consumer._vain_searches.setdefault(search.reason, search) is search:
             log.warning("%s: lists fail although each of their messages succeeds: %s", self.consumer.name, search.reason)
@@ -76,7 +86,7 @@ class Lists(Batches):
 
 
 def named_index(group: list[Job], error: BaseException) -> int | None:
-    """Finds the message that the error is about. It compares values, because the handler may have got a copy."""
+    """Finds the message that the error names in `about`. It compares values, because the handler may have got a copy."""
     request = decision(error)
     if request is None or not isinstance(request._about, Message):
         return None
@@ -85,10 +95,11 @@ def named_index(group: list[Job], error: BaseException) -> int | None:
 
 
 def split(group: list[Job], named: int | None, search: Search) -> None:
-    """A hint makes three parts: the messages before the named one, that one, and the rest.
+    """Marks where the parts of a failed list end. `named` is the index of the message that the error has named, if any.
 
-    If many messages fail, each hint would take the whole rest again, at a quadratic cost. After MAX_HINTS, the list is
-    therefore also split into equal parts, and each of those may follow one more.
+    Such a hint makes three parts: the messages before the named one, that one, and the rest. If many messages fail, the
+    whole rest would run again after each hint, at a quadratic cost. After MAX_HINTS, the list is therefore also split into
+    equal parts, and each of those parts may follow one more hint.
     """
     ends, hints = [group[-1]], group[0].hints
     if named is not None:
@@ -106,9 +117,10 @@ def split(group: list[Job], named: int | None, search: Search) -> None:
 
 
 def probe_outage(group: list[Job]) -> None:
-    """No message is to blame, so a search would find nothing. The first runs by itself, and raises if the outage lasts.
+    """Plans how a list goes on after an outage. No message is to blame, so splitting the list would find nothing.
 
-    If the rest fails like that again, its messages run one by one, or each of them would cost another failed list.
+    The first message runs by itself, which raises if the outage lasts. The rest is tried as one list. If that list meets an
+    outage too, its messages run one by one, because each of them would otherwise cost another failed list.
     """
     for it in group if group[0].has_met_outage else group[:1]:
         it.runs_alone = True

@@ -1,4 +1,7 @@
-"""The public methods in both styles. An adapter derives its consumers from these classes, and adds the SQL."""
+"""The consumers' public methods, for threads and for asyncio.
+
+The module of each driver or ORM derives its consumers from Blocking or Async, and adds how to run a transaction.
+"""
 
 import inspect
 from collections.abc import Callable, Iterable
@@ -19,24 +22,29 @@ LONG_PAUSE_SECONDS = 1
 
 
 class AnyStyle(Processor[Handler]):
-    """Connects the broker's reader with the workers."""
+    """What Blocking and Async share. It tells the workers about stored messages, and slows the caller down for them."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
         self._works: set[Workers] = set()
-        self._stall_checks: set[Callable[[], bool]] = set()  # one for each running kafka.consume() with `identify`
+        # Each running kafka.consume() adds a function that says whether its `identify` hangs.
+        self._stall_checks: set[Callable[[], bool]] = set()
         works = self._works  # the function below must not keep the consumer alive
         self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
         size = FixedSize if self._is_bulk() else BatchSize
         self._reader_size = size(SMALLEST, self.batch_size)
-        self._workers_size = size(SMALLEST - 0.1, self.batch_size)  # until they have seen ten fast handlers
+        # The workers start without batches, until they have seen ten fast handlers.
+        self._workers_size = size(SMALLEST - 0.1, self.batch_size)
 
     def is_alive(self) -> bool:
         """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
         return any(it.is_alive() for it in self._works.copy()) and not any(it() for it in self._stall_checks.copy())
 
     def _needs_permits(self) -> bool:
-        """One consumer's `concurrency` binds all of its pool, or the others would use up the spare connection (W42)."""
+        """Returns whether calls must ask the pool's semaphore for a permit (W42).
+
+        Once one consumer of a pool has a `concurrency`, all must ask, or the others would use up the spare connection.
+        """
         return self.concurrency > 1 or self._semaphore().limit is not None
 
     async def _process(self, message: Message) -> Outcome:
@@ -55,13 +63,15 @@ class AnyStyle(Processor[Handler]):
         return outcomes
 
     async def _tell_workers(self, outcomes: list[Outcome]) -> None:
+        """If a call from outside the workers may have stored messages, wakes the workers, and lets them catch up."""
         if self._worker() or all(it == "processed" for it in outcomes):
             return
         for work in self._works.copy():
             if work.pause > LONG_PAUSE_SECONDS:  # or the stored message would wait for the end of that pause (W19)
                 work.wake.set()
         if stored := outcomes.count("not_taken"):
-            # One wait is limited, and concurrent tasks or lists can store more than the workers drain in that time (W42).
+            # One wait lasts at most a second, but concurrent tasks or a bulk handler can store more messages than the
+            # workers drain in that time. Those therefore wait once for every few messages (W42).
             step = MESSAGES_PER_WAIT if self.concurrency > 1 or self._is_bulk() else stored
             for left in range(stored, 0, -step):
                 await self._backpressure.yield_to_workers(min(left, step), self._is_bulk())

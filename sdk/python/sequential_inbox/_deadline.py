@@ -1,7 +1,8 @@
 """Deadlines for our own statements (W28), which would otherwise wait for ever on a connection that has fallen silent.
 
-A deadline counts ticks instead of reading a clock. They come from the event loop, or else from one thread for the whole
-process, so they stop while that is stalled: the answer may have arrived long ago.
+A deadline counts ticks instead of reading a clock. The ticks come from the event loop, or else from one thread for the
+whole process, so they stop while that loop or process is stalled. A clock would let the deadline pass during such a stall,
+although the answer may have arrived long ago.
 """
 
 import asyncio
@@ -23,18 +24,20 @@ log = logging.getLogger("sequential_inbox")
 
 
 class Deadline:
-    """Belongs to one transaction, and moves with each statement."""
+    """Belongs to one transaction, and is set anew for each statement. When it passes, it *cuts* the connection."""
 
     def __init__(self, consumer: str, is_async: bool, lease: timedelta = timedelta(0)) -> None:
         self.consumer, self.is_async, self.lease = consumer, is_async, lease
         self.now, self.at = 0.0, math.inf
         self.has_connected = self.has_passed = self.is_rolling_back = False
-        self.lock = threading.Lock()  # held during a cut, so that no COMMIT begins, and the connection stays out of its pool
-        self.allow_cancel: Callable[[], None] | None = None  # only during the COMMIT
+        # Held during a cut, so that meanwhile no COMMIT begins, and the connection does not go back to its pool.
+        self.lock = threading.Lock()
+        # Set only during the COMMIT; lets the driver send cancel requests again.
+        self.allow_cancel: Callable[[], None] | None = None
         self.trial_of: Commits | None = None
 
     def watch(self, cut: Callable[[bool], None]) -> Self:
-        """The block of the result encloses BEGIN and COMMIT. `cut` is Driver.cut() of the connection."""
+        """Use the result in a `with` that encloses BEGIN and COMMIT. `cut` is Driver.cut() of the connection."""
         self.cut, self.has_connected = cut, True
         return self
 
@@ -47,13 +50,21 @@ class Deadline:
         self.lift()
 
     def expect_answer(self, patience: Patience | None = None, driver: Driver | None = None) -> None:
-        """psycopg2 sends the BEGIN only with the first statement, so the driver must say when the patience applies."""
+        """Sets the deadline for the next statement: 10 seconds, or the longer time that `patience` allows.
+
+        A BEGIN always gets only 10 seconds. psycopg2 sends it together with the first statement, so tick() asks `driver`
+        whether the transaction has begun.
+        """
         self.patience, self.earlier_misses = patience, patience.misses if patience else 0
         self.at = self.now + (patience.seconds(self.lease) if patience else PROMPT_SECONDS)
         self.beginner = driver if patience else None
 
     def expect_commit(self, driver: Driver, commits: Commits | None, is_trial: bool) -> None:
-        """PostgreSQL answers a cancelled COMMIT with success, although the synchronous standby lacks it (W40)."""
+        """Sets the deadline for a COMMIT, and keeps the driver from cancelling it (W40).
+
+        PostgreSQL answers a cancelled COMMIT with success, although the synchronous standby lacks the transaction.
+        `is_trial` says that this COMMIT holds the lock `commits.trial`, which lift() releases.
+        """
         self.trial_of = commits if is_trial else None
         with self.lock:
             self.expect_answer(commits)
@@ -67,10 +78,11 @@ class Deadline:
         self.expect_answer()
 
     def lift(self) -> None:
+        """Removes the deadline, because what comes next may take any time, as a handler does."""
         with self.lock:
             self.at, self.beginner = math.inf, None
             allow_cancel, self.allow_cancel = self.allow_cancel, None
-        if self.trial_of:  # before the callbacks after the commit, which may call the inbox
+        if self.trial_of:  # release it before the callbacks that follow the commit, because they may call the inbox
             self.trial_of.trial.release()
             self.trial_of = None
         if allow_cancel:
@@ -87,10 +99,11 @@ class Deadline:
             awaits_begin = self.now > PROMPT_SECONDS and self.beginner and not self.beginner.in_transaction()
             if self.now <= self.at and not awaits_begin:
                 return
-            if (patience := self.patience) and not awaits_begin:  # statements that miss it together double it once
+            if (patience := self.patience) and not awaits_begin:  # statements that miss the same deadline count as one miss
                 patience.misses = max(patience.misses, self.earlier_misses + 1)
             self.at, self.beginner = math.inf, None
-            self.has_passed |= not self.is_rolling_back  # a failure before it is still a failure
+            # If only the ROLLBACK hangs, the error before it still counts as the message's failure, and not as an outage.
+            self.has_passed |= not self.is_rolling_back
             log.warning("%s: the database has not answered before the deadline, so its connection is discarded", self.consumer)
             try:
                 self.cut(not self.is_committing())
@@ -99,7 +112,10 @@ class Deadline:
 
 
 class Watchdog:
-    """Nobody waits for its lock: gevent may patch threading after this import, and the wait would block all greenlets."""
+    """The thread that ticks the deadlines of all blocking consumers.
+
+    Nobody waits for its lock: gevent may patch threading after this import, and the wait would then block all greenlets.
+    """
 
     def __init__(self) -> None:
         self.reset()
@@ -119,7 +135,7 @@ class Watchdog:
 
     def run(self, deadlines: set[Deadline]) -> None:
         never = threading.Event()  # tests often mock time.sleep(), and each deadline would then pass at once
-        while deadlines is self.deadlines:  # a greenlet survives a fork
+        while deadlines is self.deadlines:  # a greenlet survives a fork, and must then end
             for deadline in deadlines.copy():
                 deadline.tick()
             never.wait(TICK_SECONDS)

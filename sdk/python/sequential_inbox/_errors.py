@@ -1,4 +1,4 @@
-"""Reads errors, which ORMs and task groups wrap in others."""
+"""Classifies errors. ORMs and task groups wrap them in others, so most functions here search the whole chain of causes."""
 
 import logging
 from collections.abc import Iterator
@@ -13,7 +13,8 @@ DISK_FULL = "53100"
 INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
 TRANSIENT = "40", "55P03", "57"  # conflicts, timeouts and cancels
-# A note on the error, because the SQLSTATE of a refused login can be that of a statement.
+# The note that marks an error from getting a connection. The SQLSTATE cannot show that, because a refused login can have
+# the same one as a statement.
 NO_CONNECTION = "The pool or the server has given no connection."
 LOST_CLASSES = {f"{driver}.{name}" for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
 LOST_CLASSES.add("sqlalchemy.exc.TimeoutError")  # from its pool
@@ -22,15 +23,18 @@ log = logging.getLogger("sequential_inbox")
 
 
 class CommitWaits(RuntimeError):
-    """An outage, but the connection is healthy."""
+    """An earlier COMMIT is still waiting for the synchronous standby. That is an outage, but the connection is healthy."""
 
 
 class ForeignTransaction(ConnectionError):
-    """Is raised to the caller at once: a test whose transaction is gone must not go on to commit on another connection."""
+    """The pool has handed out a connection with somebody else's open transaction, probably a test's.
+
+    It is raised to the caller at once: a test whose transaction is gone must not go on to commit on another connection.
+    """
 
 
 class NoTest(RuntimeError):
-    """test_pool is set by mistake."""
+    """The consumer has test_pool=True, but no test has begun a transaction on its connection."""
 
 
 def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseException]:
@@ -48,6 +52,7 @@ def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseEx
 
 
 def decision(error: BaseException) -> Permanent | Postpone | None:
+    """Returns the Permanent or Postpone with which the handler has decided what happens to its message."""
     return next((it for it in causes(error) if isinstance(it, Permanent | Postpone)), None)
 
 
@@ -62,7 +67,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def is_refusal(error: BaseException) -> bool:
-    """Returns whether that reason is the state of the server, and not a lost connection."""
+    """Returns whether the server is connected, but cannot do the inbox's call now, such as with a full disk."""
     is_unable = (sqlstate(error) or "").startswith((READ_ONLY, INSUFFICIENT_RESOURCES))
     return is_unable or isinstance(error, CommitWaits) or has_outdated_library(error)
 
@@ -84,7 +89,10 @@ def is_invalid(error: BaseException) -> bool:
 
 
 def is_transient(error: BaseException) -> bool:
-    """Returns whether a take was only interrupted. Another error may recur for ever, which postponing would hide (W10)."""
+    """Returns whether inbox_take() was only interrupted, so that its message can be postponed (W10).
+
+    Any other error may recur for ever, which postponing would hide.
+    """
     state = sqlstate(error)
     return state is None or state.startswith(TRANSIENT) or is_outage(error)
 
@@ -119,7 +127,10 @@ def full_name(kind: type) -> str:
 
 
 def add_reason(error: BaseException) -> None:
-    """psycopg2 leaves out why the server has ended an idle session (W11). libpq knows it until the connection is closed."""
+    """Adds a note that says why the server has ended an idle session (W11).
+
+    psycopg2 leaves that out of its error, but libpq knows it until the connection is closed.
+    """
     for it in causes(error):
         if type(it).__module__ == "psycopg2" and (cursor := getattr(it, "cursor", None)) and cursor.connection.closed == 2:
             it.add_note(cursor.connection.info.error_message or "")
@@ -136,7 +147,7 @@ def describe(error: BaseException) -> str:
 
 
 def kind_and_stack(error: BaseException) -> tuple[str, str]:
-    """Returns what the log may show. The error's text can quote the payload (W12)."""
+    """Returns the SQLSTATE or class, and the traceback. The log must not show the text, which can quote the payload (W12)."""
     return sqlstate(error) or type(error).__name__, "".join(format_tb(error.__traceback__)).rstrip()
 
 

@@ -1,6 +1,10 @@
-"""Lets a process hold only one suspect at a time (W20), because a crash counts against each one that it has polled.
+"""Lets a process run only one suspect at a time (W20).
 
-The pollers can be in several threads and event loops. Suspects are rare, so those that wait simply ask again.
+A *suspect* is a stored message that was leased during a crash. The next crash counts against each suspect that the process
+has polled, so an innocent one must not be there at that time. While a suspect runs, this gate is closed, and no call of
+work() in the process may start a poll.
+
+The pollers can be in several threads and event loops. Suspects are rare, so a poller that must wait simply asks again.
 """
 
 import os
@@ -20,10 +24,13 @@ class Gate:
         self.opened_at = 0.0
         self.polling: set[object] = set()
         self.waiting: set[object] = set()
-        self.invited: set[object] = set()  # they have waited, and get a poll before the next suspect starts
+        self.invited: set[object] = set()  # pollers that have waited, and get one poll before the next suspect starts
 
     def enter(self, poller: object) -> bool:
-        """Returns whether it may poll now. The invited go first, so that one consumer's suspects cannot starve the others."""
+        """Returns whether the poller may poll now.
+
+        Invited pollers go first, so that one consumer's suspects cannot starve the other consumers.
+        """
         with self.lock:
             if poller not in self.invited:
                 if self.is_closed:
@@ -35,18 +42,19 @@ class Gate:
             return True
 
     def leave(self, poller: object) -> None:
-        """Call it after the poll and after giving back its suspect, or when the poller ends."""
+        """Call it when the poll has ended and any suspect that may not run is given back, or when the poller ends."""
         with self.lock:
             for pollers in self.polling, self.waiting, self.invited:
                 pollers.discard(poller)
 
     def close(self) -> bool:
-        """Returns false if another suspect has closed it."""
+        """Closes the gate for a suspect. Returns false if another suspect has already closed it."""
         with self.lock:
             was_closed, self.is_closed = self.is_closed, True
             return not was_closed
 
     def has_polls(self) -> bool:
+        """Returns whether polls are running or invited. A suspect waits for those before it starts."""
         with self.lock:
             return bool(self.polling or self.invited)
 

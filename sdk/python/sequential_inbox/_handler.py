@@ -26,16 +26,17 @@ class Cancelled(BaseException):
 
 @dataclass(eq=False)
 class WorkerState:
-    """What a busy worker shares with work(). A context variable carries it through the process() of a subclass.
+    """Lets work() watch and cancel one busy worker.
 
-    The loop of kafka.consume() has one for all its threads or tasks, only so that it can cancel their handlers.
+    It travels in a context variable, because a worker calls the public process(), which a subclass may override. The loop
+    of kafka.consume() also has one, with `is_reader`, for all its threads or tasks, so that it can cancel their handlers.
     """
 
     consumer: object
     can_be_cancelled: bool = False
     is_reader: bool = False
     is_cancelled: bool = False
-    has_lost_connection: bool = False  # during the last handler
+    has_lost_connection: bool = False  # whether the last handler has failed because its connection was lost
     overdue_at: float = math.inf  # when the running handler outlives its lease
     alarms: set[Event] = field(default_factory=set)
     transactions: set[Transaction] = field(default_factory=set)  # those whose handler runs, or is being cancelled
@@ -61,6 +62,8 @@ current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", 
 
 @dataclass
 class Run:
+    """One call of a handler."""
+
     consumer: str
     ids: list[str | None]
     lease_ends_at: float
@@ -74,14 +77,21 @@ class Run:
 
 
 class Running:
-    """The running handlers of one inbox. One can outlive its session, and its message is then handed out again."""
+    """The handlers that are running for one inbox.
+
+    A handler can outlive its database session. The inbox then hands its message out again, which must not start twice.
+    """
 
     def __init__(self) -> None:
         self._runs: dict[object, Run] = {}
 
     @contextmanager
     def track(self, consumer: str, messages: list[Message], lease: timedelta) -> Iterator[None]:
-        """A call with several messages blocks none of them: if it hangs, the neighbours of the bad one must still run."""
+        """Encloses a call of the handler, and raises if one of its messages is still running.
+
+        Only a call with a single message counts as running. If a bulk handler hangs, the innocent messages of its list must
+        still be able to run again.
+        """
         keys = [(consumer, it.type, it.id) for it in messages]
         key = keys[0] if len(keys) == 1 else object()
         run = Run(consumer, [it.id for it in messages], time.monotonic() + lease.total_seconds())
@@ -123,7 +133,8 @@ class HandlerRunner(Inbox[Handler]):
         self, transaction: Transaction, messages: list[Message], in_batch: bool, worker: WorkerState
     ) -> None:
         """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
-        # Whatever still had the error would form a cycle with its traceback, and keep the handler's variables alive.
+        # The error is handed over in this list, which is then emptied. Any other reference to it would form a cycle with
+        # its traceback, and keep the handler's variables alive.
         errors: list[BaseException] = []
         is_abandoned = False
 
@@ -166,17 +177,20 @@ class HandlerRunner(Inbox[Handler]):
             current_worker.set(worker)  # unlike reset(), this works when an unfinished task is collected
 
     def _worker(self) -> WorkerState | None:
-        """Returns the caller, if it is one of this consumer's workers."""
+        """Returns the state of the current thread or task, if that is one of this consumer's workers."""
         caller = self._caller()
         return caller if caller and not caller.is_reader else None
 
     def _caller(self) -> WorkerState | None:
+        """Like _worker(), but also returns the state of this consumer's Kafka loop."""
         caller = current_worker.get()
         return caller if caller and caller.consumer is self else None
 
 
 def fresh(message: Message) -> Message:
-    """A handler can change the headers, but a message that runs again must have the delivered ones (W34)."""
+    """Returns a copy for the handler. It can change the headers, but a message that runs again needs the original ones
+    (W34).
+    """
     if message.headers is not None:
         object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
     return message

@@ -1,4 +1,4 @@
-"""The calls of the inbox's functions."""
+"""Calls the inbox's SQL functions."""
 
 import json
 import time
@@ -19,8 +19,9 @@ MAX_REPEATS = 20
 MAX_READ_ONLY_REPEATS = 4  # new connections may be read-only too
 REPEAT_SECONDS = 30
 
-# A text payload comes only as text: its bytes would add twice its size, in hexadecimal. With another client
-# encoding than UTF-8 it comes only as bytes, because one character that the driver cannot read would fail the whole poll.
+# A poll fetches a text payload only as text, because its bytes would add twice its size, in hexadecimal. With a client
+# encoding other than UTF-8, it fetches only the bytes, because one character that the driver cannot read would fail the
+# whole poll.
 TEXT = "CASE WHEN pg_client_encoding() = 'UTF8' THEN payload_text END"
 # A database in SQL_ASCII keeps any bytes that a client has sent, and converting those would fail the whole poll too.
 POLLED_HEADERS = """convert_to(CAST(headers AS text),
@@ -30,15 +31,18 @@ POLLED = f"""id, context, nullif(payload, convert_to({TEXT}, 'UTF8')), {TEXT}, t
 # Headers travel as bytes in both directions: the client encoding can lack a character, and SQL_ASCII refuses JSON's escapes.
 HEADERS = "CAST(convert_from(%(headers)s, 'UTF8') AS jsonb)"
 HEADERS_ARRAY = "ARRAY(SELECT CAST(convert_from(it, 'UTF8') AS jsonb) FROM unnest(CAST(%(headers)s AS bytea[])) AS it)"
-RECORDING: Isolation = "read committed"  # at a stricter default, recording a conflict could fail with another conflict
-LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # no standby needs a lease
-GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"  # another process may be running the message
-# Batches that update the same rows would stall for a second at each deadlock. The second limit frees a handler that waits,
-# on another connection, for a lock of its own batch (W36).
+# The isolation level for recording a failure. At a stricter one, recording a conflict could fail with another conflict.
+RECORDING: Isolation = "read committed"
+LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # a lease need not wait for the synchronous standby
+# Giving a message back waits only briefly for its lock, because another process may be running the message.
+GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"
+# The settings of a batch (W36). Without the lock_timeout, batches that update the same rows would stall for a second at
+# each deadlock. The idle timeout frees a handler that waits, on another connection, for a lock of its own batch.
 BATCH_LIMITS = """current_setting('lock_timeout'), set_config('lock_timeout', '20ms', true),
     CASE WHEN CAST(current_setting('idle_in_transaction_session_timeout') AS interval) NOT BETWEEN '1ms' AND '2s'
     THEN set_config('idle_in_transaction_session_timeout', '2s', true) END"""
-# Ends the wait of a call that was abandoned at its deadline, if the driver cannot cancel it. The handler gets the usual value.
+# For a driver that cannot cancel: if we abandon a call at its deadline, this lock_timeout ends its wait in the server. The
+# usual value is restored after the call, so that the handler does not inherit ours.
 LIMITED_WAIT = """, set_config('lock_timeout', usual, true) FROM (SELECT current_setting('lock_timeout') AS usual,
     CASE WHEN CAST(current_setting('lock_timeout') AS interval) NOT BETWEEN '1ms' AND '{0:.0f}s'
     THEN set_config('lock_timeout', '{0:.0f}s', true) END) AS settings"""
@@ -58,8 +62,8 @@ class Inbox(Transactions[Handler]):
         return bool((await self._call(transaction, "inbox_take", arguments))[0])
 
     async def _take_batch(self, transaction: Transaction, arrays: Arguments) -> tuple[list[bool], str]:
-        """Also returns the lock_timeout that it has replaced."""
-        # In a savepoint, the limits would outlast the batch, and a pause would end the session of the whole test.
+        """Returns which messages may run, and the lock_timeout that the batch's own has replaced."""
+        # In a test's transaction, the settings would outlast the batch, and the idle timeout could end the test's session.
         settings = BATCH_LIMITS if transaction.is_outermost else "current_setting('lock_timeout')"
         taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, settings)
         return taken, lock_timeout
@@ -68,7 +72,11 @@ class Inbox(Transactions[Handler]):
         return list((await self._call(transaction, "inbox_take_batch", arrays))[0])
 
     async def _done(self, transaction: Transaction, lock_timeout: str = "") -> None:
-        """The lock_timeout is for the COMMIT, which runs the handler's deferred triggers."""
+        """Tells the inbox that the handlers have succeeded.
+
+        A batch passes the session's own lock_timeout, to restore it for the COMMIT, which runs the handlers' deferred
+        triggers.
+        """
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
         await self._query(transaction, f"SELECT {setting}{self._function('inbox_done', {})}", {})
 
@@ -80,7 +88,7 @@ class Inbox(Transactions[Handler]):
         await self._insist("inbox_put", arguments)
 
     async def _lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
-        """`accept` runs before leases are committed, and can raise to roll them back."""
+        """Polls for due messages. `accept` runs before their leases are committed, and can raise to roll them back."""
         policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
         arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
         # The subquery runs first, whatever the poll returns.
@@ -92,7 +100,7 @@ class Inbox(Transactions[Handler]):
         return [to_message(*it) for it in rows]
 
     async def _give_back(self, arguments: Arguments) -> bool:
-        """Returns false if the inbox has ignored it."""
+        """Ends the lease of a polled message that has not run. Returns false if the inbox has ignored the call."""
         return bool(await self._insist("inbox_postpone", {**arguments, "delay": timedelta(0)}, GIVE_BACK) != "ignored")
 
     async def _record_failure(self, arguments: Arguments, error: BaseException) -> Outcome:
@@ -101,7 +109,8 @@ class Inbox(Transactions[Handler]):
             **arguments,
             "max_attempts": 1 if is_permanent else self.max_attempts,
             "backoff": self.backoff,
-            "sqlstate": None if is_permanent else sqlstate(error),  # a conflict would be retried
+            # The inbox would retry a conflict's SQLSTATE, even at the last attempt.
+            "sqlstate": None if is_permanent else sqlstate(error),
         }
         text = describe(error)
         try:
@@ -165,7 +174,7 @@ def function_call(schema: str, function: str, *names: str) -> str:
 def to_message(
     id: str, context: str, payload: Any, text: str | None, type: str, position: int, key: Any, headers: Any, *state: Any
 ) -> Message:
-    """Takes a row of POLLED. psycopg2 returns bytea as a memoryview."""
+    """Takes a row with the columns in POLLED. psycopg2 returns bytea as a memoryview."""
     payload, key, headers = (None if it is None else bytes(it) for it in (payload, key, headers))
     if payload is None and text is not None:
         payload = text.encode()

@@ -14,7 +14,7 @@ from ._drivers.psycopg import Psycopg
 from ._policy import check_name
 from ._values import wrong_type
 
-# Returns a row if the schema has this version or a newer one. Every role can read the catalog.
+# Returns a row if the schema has this version or a newer one. It reads only the catalog, so it needs no privilege.
 IS_CURRENT = """
     SELECT FROM pg_catalog.pg_namespace n
     LEFT JOIN pg_catalog.pg_extension e ON e.extnamespace = n.oid AND e.extname = 'sequential_inbox'

@@ -13,7 +13,7 @@ LOCKED = "55P03"
 
 
 def runs(jobs: Iterable[Job]) -> list[list[Job]]:
-    """Groups adjacent messages by context. One without a context is a run of its own."""
+    """Groups adjacent messages of one context into a *run*. A message without a context is a run of its own."""
     groups = groupby(jobs, lambda it: id(it) if it.message.context is None else it.message.context)
     return [list(run) for _, run in groups]
 
@@ -21,8 +21,10 @@ def runs(jobs: Iterable[Job]) -> list[list[Job]]:
 class Leases:
     def __init__(self, consumer: Processor[Any]) -> None:
         self.consumer = consumer
-        self.owed: deque[list[Job]] = deque()  # it cannot grow, because no poll starts before it is empty
-        self.interrupted: OrderedDict[int | None, None] = OrderedDict()  # the message_id of those that have lost a connection
+        # The runs that an outage has kept us from giving back. No poll starts before this is empty, so it stays small.
+        self.owed: deque[list[Job]] = deque()
+        # The message_id of each message whose handler has lost its connection, as an ordered set.
+        self.interrupted: OrderedDict[int | None, None] = OrderedDict()
 
     async def give_back(self, jobs: Iterable[Job]) -> None:
         for run in runs(jobs):
@@ -30,7 +32,11 @@ class Leases:
                 self.owed.append(run)
 
     def remember(self, interrupted: list[Job], others: Iterable[Job], has_lost_connection: bool) -> None:
-        """Keeps runs until the outage is over (W30). A handler that loses its connection twice may be the cause."""
+        """Keeps the interrupted run and the worker's other messages, to give them back after the outage (W30).
+
+        If a message's handler loses its connection twice, it may be crashing the server. Its lease is then left to expire,
+        which counts as a crash.
+        """
         key = interrupted[0].message.message_id
         if not (has_lost_connection and key in self.interrupted):
             self.owed.append(interrupted)
@@ -44,7 +50,7 @@ class Leases:
         self.interrupted.pop(finished.message.message_id, None)
 
     async def settle(self) -> bool:
-        """Gives back what it has remembered. Returns false if the outage goes on."""
+        """Gives back all runs in `owed`. Returns false if the outage goes on."""
         while self.owed:
             if not await self.try_to_give_back(self.owed[0]):
                 return False
@@ -52,7 +58,10 @@ class Leases:
         return True
 
     async def try_to_give_back(self, run: list[Job]) -> bool:
-        """Returns false in an outage. The inbox ignores all but the message whose turn it is, which frees the whole run."""
+        """Returns false in an outage.
+
+        The inbox accepts the call only for the message whose turn it is in its context, and then frees the whole run.
+        """
         try:
             for it in run:
                 if await self.consumer._give_back(it.arguments):

@@ -27,7 +27,8 @@ class Message:
     position: int | None = None
     message_key: bytes | None = None
     headers: dict[str, str] | None = None
-    # A poll sets these.
+    # The inbox sets these for a stored message: how often it has failed, whether it must run alone after a crash, and its
+    # row's id.
     attempts: int = 0
     alone: bool = False
     message_id: int | None = None
@@ -72,7 +73,8 @@ def decoded(value: object) -> object:
 class Permanent(Exception):
     """Raise it in a handler to dead-letter the message at once.
 
-    In a bulk handler, `about` names the bad message. That is only a hint, which shortens the search of the list.
+    In a bulk handler, pass the bad message as `about`. That is only a hint: the client finds that message in any case, by
+    splitting the list, but the hint saves it transactions.
     """
 
     _about: Message | None = None  # a subclass need not call __init__()

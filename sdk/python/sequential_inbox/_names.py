@@ -8,7 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-# Two pools can lead to one database, and two servers can have a database of the same name.
+# Identifies a database. The pool cannot, because two pools can lead to one database. Nor can its name alone, because two
+# servers can have a database of the same name.
 DATABASE = "SELECT current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 
 log = logging.getLogger("sequential_inbox")
@@ -33,7 +34,10 @@ class Names:
         self.holders: dict[Callable[[], bool], tuple[Name, Callable[..., object]]] = {}
 
     def hold(self, is_stopping: Callable[[], bool], name: Name, handle: Callable[..., object]) -> None:
-        """`is_stopping` stands for a call of work(). One that is stopping polls no more, so another can take over."""
+        """Registers a call of work(), which its `is_stopping` identifies, or raises NameInUse.
+
+        A call that is stopping polls no more, so another handler can take its name over.
+        """
         with self.lock:
             others = [other for stops, (held, other) in self.holders.items() if held == name and not stops()]
             if any(code(it) != code(handle) for it in others):
@@ -51,7 +55,10 @@ class Names:
 
 
 def code(handle: Any) -> object:
-    """A program may well make a closure or an object for each thread, so those with the same code count as one handler."""
+    """Returns a value that is equal for handlers with the same code.
+
+    A program may well make a closure or an object for each thread, and those count as one handler.
+    """
     if isinstance(handle, partial):
         return code(handle.func)
     return type(getattr(handle, "__self__", handle)), getattr(inspect.unwrap(handle), "__code__", None)

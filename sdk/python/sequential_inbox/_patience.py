@@ -1,4 +1,7 @@
-"""How long a statement may wait, if it can rightly wait for a handler or for the synchronous standby (W28, W40)."""
+"""Deadlines for statements that may have a good reason to wait: for a running handler, or for the synchronous standby.
+
+See W28 and W40.
+"""
 
 import os
 import threading
@@ -15,22 +18,30 @@ TRIAL_WAIT_STEPS = 20
 
 
 class Patience:
-    """Belongs to one kind of statement. Its deadline grows until a slow but healthy one can finish."""
+    """The time limit of one kind of statement. It doubles after each miss, until a slow but healthy statement can finish."""
 
-    misses = 0  # in a row
+    misses = 0  # how many deadlines in a row have passed
 
     def seconds(self, lease: timedelta) -> float:
         return (lease.total_seconds() + MARGIN_SECONDS) * 2.0**self.misses
 
 
 class Commits(Patience):
-    """The COMMITs of one pool. An abandoned one leaves a session waiting, so after a miss, only one at a time is tried."""
+    """The time limit of one pool's COMMITs.
+
+    If we abandon a COMMIT, its session goes on waiting for the standby. So that such sessions do not pile up, only one
+    COMMIT at a time is tried after a miss. That one is the *trial*.
+    """
 
     def __init__(self) -> None:
         self.trial = threading.Lock()  # nobody blocks on it, so it suits tasks and greenlets too
 
     async def wait_for_trial(self, style: Style, claims: bool = False) -> bool:
-        """Returns whether the caller holds `trial`."""
+        """Waits until no trial is running, and raises CommitWaits after a second.
+
+        If `claims` is set and the last COMMIT has missed its deadline, the caller becomes the trial. It then gets true, and
+        must release `trial`.
+        """
         for _ in range(TRIAL_WAIT_STEPS):
             is_trial = claims and self.misses > 0
             if self.trial.acquire(blocking=False) if is_trial else not self.trial.locked():

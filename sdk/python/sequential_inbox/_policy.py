@@ -19,7 +19,8 @@ MAX_MESSAGES = 10_000  # of a poll or a batch
 DEFAULT_LIST_SIZE = 500
 
 
-# Any is a message or a list. With a union, a variable that has held the result could not take an ordinary handler.
+# In these results, Any stands for a message or a list. With a union, a type checker would not let a variable that has held
+# a bulk handler take an ordinary one.
 @overload
 def bulk(handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Any], Result]: ...
 @overload
@@ -38,7 +39,7 @@ def bulk(handle: Callable[..., Result]) -> Callable[..., Result]:
 
 @dataclass(frozen=True)
 class Bulk:
-    """Is also a handler of single messages, so that each consumer has one type of handler."""
+    """The result of bulk(). It can also be called with a single message, so that each consumer has one type of handler."""
 
     handle_list: Callable[..., object]
 
@@ -52,7 +53,10 @@ class Bulk:
 
 
 def is_unbound_method(handle: object) -> bool:
-    """Goes by the first parameter's name, because a class can also keep a plain function: `handle = bulk(reserve_all)`."""
+    """Returns whether the handler needs an instance or a class as its first argument.
+
+    It goes by that parameter's name, because a class can also keep a plain function: `handle = bulk(reserve_all)`.
+    """
     if inspect.isfunction(handle):
         return next(iter(inspect.signature(handle).parameters), None) in ("self", "cls")
     return isinstance(handle, classmethod)
@@ -63,7 +67,10 @@ def unwrap_bulk(handle: Callable[..., object]) -> Callable[..., object]:
 
 
 class DefaultSize(int):
-    """A batch_size that the caller has not chosen, and that follows the kind of handler, also in dataclasses.replace()."""
+    """Marks a batch_size that the user has not chosen.
+
+    Its value depends on the kind of handler, and must change if dataclasses.replace() gives the consumer another kind.
+    """
 
 
 DEFAULT_SIZE = DefaultSize(1)
@@ -74,12 +81,12 @@ class Policy(Generic[Handler]):
     name: str
     handle: Handler
     max_attempts: int = 10
-    backoff: timedelta = timedelta(seconds=10)  # doubles with each failure
+    backoff: timedelta = timedelta(seconds=10)  # the wait before the first retry; it doubles with each failure
     lease: timedelta = timedelta(seconds=30)  # a polled message comes back this long after a crash
     _: KW_ONLY
     timeout: timedelta | None = None  # a handler that takes longer has failed
-    shutdown_timeout: timedelta | None = None  # this long after the stop, work() cancels its handlers
-    poll_interval: timedelta = timedelta(seconds=1)  # the longest wait between two polls
+    shutdown_timeout: timedelta | None = None  # this long after `stop` is set, running handlers are cancelled
+    poll_interval: timedelta = timedelta(seconds=1)  # the longest time between two looks for due stored messages
     # How many messages may share a transaction: 1, or 500 with bulk(). Keep 1 if a handler changes a cache or memory.
     batch_size: int = DEFAULT_SIZE
     concurrency: int = 1  # how many contexts process_batch() handles at once, each on its own connection

@@ -29,7 +29,8 @@ from ._telemetry import Span, with_trace
 from ._transaction import Arguments
 from ._values import as_stored, content, envelope
 
-SHORTEST_DELAY = timedelta(milliseconds=100)  # 0 would give the message back, and it would stay at the front (W9)
+# A delay of 0 would only end the lease, and the message would run again at once, in a busy loop (W9).
+SHORTEST_DELAY = timedelta(milliseconds=100)
 OUTAGE_DELAY = timedelta(seconds=1)
 
 log = logging.getLogger("sequential_inbox")
@@ -37,37 +38,37 @@ log = logging.getLogger("sequential_inbox")
 
 @dataclass
 class Search:
-    """The search for the bad message of a failed list."""
+    """A bulk handler's list has failed, and its parts now run again, to find the bad message."""
 
     reason: str  # the SQLSTATE, or the error's class
-    left: int  # the messages that have not succeeded since
+    left: int  # how many messages of the list have not succeeded since
 
 
 @dataclass
 class Job:
-    """A message whose values are checked."""
+    """A message whose values are checked, with the state that its attempts in batches and lists have left."""
 
     message: Message  # as the handler sees it
     arguments: Arguments
-    is_polled: bool  # then the inbox has its content, and the arguments have not (W17)
-    runs_alone: bool  # and not in a batch or a list
-    ends_part: bool = False  # of a failed list, so that no list reaches beyond this message
-    hints: int = 0  # how many have divided its lists without a split into equal parts
-    search: Search | None = None  # of its last failed list
-    has_met_outage: bool = False  # in a list
-    has_other_tasks: bool = False  # of the same process_batch()
+    is_polled: bool  # the inbox already has a polled message's content, so `arguments` leaves it out (W17)
+    runs_alone: bool  # needs a transaction of its own
+    ends_part: bool = False  # is the last message of a part of a failed list, so the next list ends here
+    hints: int = 0  # how often its lists were split only at the message that an error has named
+    search: Search | None = None  # the one that its last failed list has started
+    has_met_outage: bool = False  # whether a list with this message has failed in an outage
+    has_other_tasks: bool = False  # whether other tasks can run it if its own task gets no connection
 
     def is_handed_over(self, error: BaseException) -> bool:
-        """Returns whether this error of the inbox's own call leaves the message, untouched, to a task with a connection."""
+        """Returns whether the error only means that this task has got no connection, so that another one runs the message."""
         return self.has_other_tasks and got_no_connection(error)
 
     def stays_untouched(self, error: BaseException) -> bool:
-        """Returns whether this error before the take is passed on, without storing the message on another connection."""
+        """Returns whether an error from before the handler is raised as it is, without an attempt to store the message."""
         return self.is_handed_over(error) or isinstance(error, ForeignTransaction)
 
 
 class Stage(Enum):
-    """How far a transaction has come. If nothing is taken, the COMMIT belongs to the take."""
+    """How far a message's transaction has come. If inbox_take() returns false, the COMMIT still counts as TAKE."""
 
     TAKE = auto()
     HANDLER = auto()
@@ -80,8 +81,10 @@ class Processor(HandlerRunner[Handler]):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()  # by the object's identity
-        self._vain_searches: dict[str, Search] = {}  # the first that has found no bad message, for each reason
+        # The messages that this consumer has polled, by id().
+        self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()
+        # For each reason, the first failed list whose messages have then all succeeded. Only that one is logged.
+        self._vain_searches: dict[str, Search] = {}
 
     def _prepare(self, given: Message) -> Job:
         message = as_stored(given)
@@ -133,7 +136,7 @@ class Processor(HandlerRunner[Handler]):
                     worker.has_lost_connection = any(it and is_lost(it) for it in (error, error.__context__))
                 outcome = await self._record_failure(arguments, error)
             self._log(message, error, outcome)
-            if isinstance(error, SystemExit):  # a signal handler may have raised it
+            if isinstance(error, SystemExit):  # it may come from a signal handler, so it must not be swallowed
                 raise
             return outcome
 
@@ -157,7 +160,10 @@ class Processor(HandlerRunner[Handler]):
         return due
 
     def _is_interruption(self, error: BaseException) -> bool:
-        """Such an error is not the message's fault. It is passed on, so the message is not acknowledged."""
+        """Returns whether the error comes from outside the message, as Ctrl-C or a shutdown does.
+
+        Such an error is raised instead of recorded, so the message is not acknowledged.
+        """
         return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled | NoTest) or self._style.is_cancellation(error)
 
     def _log(self, message: Message, error: BaseException, result: str) -> None:
@@ -179,7 +185,9 @@ def is_blameless(error: BaseException, stage: Stage, deadline: Deadline) -> bool
             return False
         case Stage.DONE:
             return is_refusal(error)
-        case Stage.COMMIT:  # runs the handler's deferred triggers, which may exceed a limit at each attempt
+        # COMMIT runs the handler's deferred triggers, which may exhaust a resource at each attempt. Such an error must
+        # therefore count.
+        case Stage.COMMIT:
             return isinstance(error, CommitWaits)
 
 

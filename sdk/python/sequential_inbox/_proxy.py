@@ -1,4 +1,8 @@
-"""What a psycopg handler gets: a proxy for the connection, which ends with the handler or with the transaction (W4)."""
+"""What a psycopg handler gets instead of the connection (W4).
+
+The proxy refuses statements once the handler or the transaction has ended. Otherwise a thread or task that the handler has
+left behind could write outside the transaction, or into that of the next message.
+"""
 
 from types import FunctionType, MethodType
 from typing import Any
@@ -10,7 +14,7 @@ from ._transaction import ENDED, REVOKED
 
 
 class ConnectionProxy:
-    """Its cursors, savepoints and pipelines refer to the proxy too, so none of them leads around it."""
+    """Its cursors, savepoints and pipelines refer to the proxy too, so none of them can bypass it."""
 
     _driver: Psycopg
     _is_revoked: bool
@@ -19,7 +23,7 @@ class ConnectionProxy:
         vars(self).update(_driver=driver, _is_revoked=False)
 
     def _revoke(self) -> None:
-        """A statement that has begun holds the connection's lock, so it ends before our next one."""
+        """Refuses further statements. One that has begun holds the connection's lock, so it ends before our next one."""
         vars(self)["_is_revoked"] = True
 
     def _lent(self) -> Any:
@@ -28,7 +32,7 @@ class ConnectionProxy:
         return self._driver.db
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("_"):  # a statement that has begun needs these to end
+        if name.startswith("_"):  # a running statement needs psycopg's private members to finish
             return getattr(self._driver.db, name)
         db = self._lent()
         value = getattr(db, name)

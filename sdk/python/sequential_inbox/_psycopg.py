@@ -117,9 +117,9 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
 
 
 def should_drain(pool: object, error: BaseException, deadline: Deadline) -> bool:
-    """If BEGIN fails at once, the connection has died in the pool, and probably the others too. Each would cost a failure.
+    """Returns whether to replace all connections of the pool, which psycopg_pool can do since version 3.3.
 
-    psycopg_pool can replace them all since version 3.3.
+    If BEGIN fails at once, the connection has died in the pool, and probably the others too. Each would fail one more call.
     """
     return isinstance(error, OperationalError) and hasattr(pool, "drain") and not deadline.has_passed
 
@@ -133,7 +133,7 @@ def decoded_row(cursor: Cursor[Any] | AsyncCursor[Any]) -> RowMaker[Sequence[Any
 
 
 class PsycopgTransaction(Transaction):
-    """Is entered within psycopg's transaction()."""
+    """Enter it inside the block of psycopg's transaction()."""
 
     driver: Psycopg
 
@@ -142,7 +142,10 @@ class PsycopgTransaction(Transaction):
         self.proxy: ConnectionProxy | None = None
 
     async def prepare(self, is_test: bool) -> None:
-        """Comes before psycopg's transaction(), which makes only a savepoint if one is open."""
+        """Checks whether the connection already has a transaction: a test's, or one of the pool's hooks.
+
+        Call it before psycopg's transaction(), which then makes only a savepoint.
+        """
         if is_test:
             await self.driver.begin(None)  # the test may not have run a statement yet
             self.is_outermost = not self.driver.in_transaction()
@@ -150,14 +153,18 @@ class PsycopgTransaction(Transaction):
             await self.check_open_transaction()
 
     def is_uncommitted(self) -> bool:
-        """Returns whether the pool's `check` has begun the transaction, so that the block was a savepoint."""
+        """Returns whether a COMMIT is still needed.
+
+        That happens if the pool's `check` has begun the transaction, so that psycopg's transaction() was only a savepoint.
+        """
         return self.is_outermost and self.driver.in_transaction()
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        # If a handler has ended the transaction, the proxy has refused the end of its savepoints, which psycopg counts.
+        # If a handler has ended the transaction, the proxy has refused to end the handler's savepoints. psycopg still
+        # counts them as open, so the connection is of no further use.
         if kind and not self.db.closed and not self.driver.in_transaction():
             await self.abort()
 

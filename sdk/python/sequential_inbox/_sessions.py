@@ -45,12 +45,16 @@ log = logging.getLogger("sequential_inbox")
 
 @cache
 def check_private_members(driver: str) -> None:
-    """If SQLAlchemy renamed one that we replace, nothing would fail, but a handler's session could commit its batch."""
+    """Raises if SQLAlchemy lacks one of the private members that we use.
+
+    If it renamed one that we replace, nothing else would fail, but a handler's session could commit half of a batch.
+    """
     for owner, names in PRIVATE_MEMBERS.items():
         members: list[str] = []
         with suppress(ImportError, AttributeError):
             found = resolve_name(f"sqlalchemy.{owner}")
-            members = [*dir(found), *inspect.unwrap(found.__init__).__code__.co_names]  # the second has its attributes
+            # The names in __init__ include the attributes of an instance.
+            members = [*dir(found), *inspect.unwrap(found.__init__).__code__.co_names]
         if (missing := [it for it in names if it not in members]) and ("asyncpg" not in owner or driver == "asyncpg"):
             raise RuntimeError(
                 f"SQLAlchemy {__version__} lacks {owner.partition(':')[2]}.{missing[0]}, which the consumer needs: "
@@ -64,7 +68,10 @@ def to_statement(sql: str, *names: str) -> TextClause:
 
 
 def on_error(context: ExceptionContext) -> None:
-    """Runs before SQLAlchemy closes a broken connection, and with it all others of the pool."""
+    """Runs before SQLAlchemy closes a broken connection.
+
+    SQLAlchemy then also discards all other connections of the pool, which is needless if our deadline has cut this one.
+    """
     if deadline := getattr(context.connection, "_inbox_deadline", None):
         add_reason(context.original_exception)
         if deadline.has_passed:
@@ -80,7 +87,7 @@ class Loan:
         self.message: Message | None = None
         self.is_revoked = False
         self.statements: set[object] = set()  # the handler's running statements
-        root.session.connection(bind_arguments={"bind": connection})  # it now uses this one for its engine
+        root.session.connection(bind_arguments={"bind": connection})  # the session now uses this Connection for its engine
 
     def hand_over(self, message: Message | None, driver: Driver) -> None:
         self.message = message
@@ -105,7 +112,11 @@ class Loan:
 
 @asynccontextmanager
 async def open_session(new_session: NewSession, connection: Connection) -> AsyncIterator[Loan]:
-    """commit() raises if the transaction has ended, which the end of its block would accept in silence."""
+    """Yields a session on the connection, and commits it after the block.
+
+    The commit() is explicit because it raises if the transaction has already ended. The end of session.begin() would accept
+    that in silence.
+    """
     # If a hook of the engine has used the Connection, a session would by default leave the COMMIT to that hook.
     session = new_session(close_resets_only=False, join_transaction_mode="control_fully")
     if isinstance(session, Session):
@@ -160,9 +171,14 @@ class SqlalchemyTransaction(Transaction):
         return await greenlet_spawn(function) if self.connection.dialect.is_async else function()
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
-        """After a query in a hook of the engine, changing the level fails. Only the user's own option is worth that error."""
+        """Sends BEGIN, unless a hook of the engine has already begun a transaction.
+
+        If that hook has run a query, changing the isolation level fails. We therefore try only if `is_required`, which
+        means that the user has asked for this level.
+        """
         if self.driver.in_transaction():  # a hook of the engine may have run a statement
-            if isolation and is_required and self.driver.can_commit():  # before the query of the check
+            # check_open_transaction() runs a query, after which the level is fixed.
+            if isolation and is_required and self.driver.can_commit():
                 await self.run(partial(self.send, f"SET TRANSACTION ISOLATION LEVEL {isolation}"))
             await self.check_open_transaction()
         if self.pooled.dbapi_connection.autocommit:
@@ -175,12 +191,18 @@ class SqlalchemyTransaction(Transaction):
         self.pooled.cursor().execute(sql)
 
     async def clean_up(self) -> None:
-        """SQLAlchemy has not seen an interrupted BEGIN, and its pool rolls back only the transactions that it knows of."""
+        """Discards the connection if it may still be in a transaction.
+
+        SQLAlchemy has not seen an interrupted BEGIN, and its pool rolls back only the transactions that it knows of.
+        """
         if self.pooled.is_valid and (not self.has_begun or self.driver.in_transaction()):
             await self.run(self.connection.invalidate)
 
     def suspend_autocommit(self) -> None:
-        """Lasts until the pool has the connection back. execution_options() would forget an autocommit of connect_args."""
+        """Switches autocommit off until the pool has the connection back.
+
+        execution_options() could do that too, but would not restore an autocommit that was set in connect_args.
+        """
         db = self.pooled.dbapi_connection
         name, off = ("isolation_level", None) if self.is_asyncpg else ("autocommit", False)
         own = getattr(db, name)
@@ -198,7 +220,10 @@ class SqlalchemyTransaction(Transaction):
         Connection._commit_impl(self.connection)
 
     def isolate_hooks(self, dispatch: Any) -> None:
-        """SQLAlchemy stops at the first after_commit hook that fails, but those of a list may belong to other messages."""
+        """Makes all after_commit hooks run, even if one fails.
+
+        SQLAlchemy stops at the first failure, but with a bulk handler, the later hooks may belong to other messages.
+        """
 
         def run_each(session: Session) -> None:
             dispatch.after_commit = hooks
@@ -236,9 +261,15 @@ class SqlalchemyTransaction(Transaction):
         await self.run(loan.root._prepare_impl)
 
     async def add_to_batch(self) -> Loan:
-        """The session gets its own Connection for the same driver connection, and believes that it has begun there."""
+        """Opens a session for the next handler of a batch.
+
+        The session gets its own Connection for the same driver connection, and believes that it has begun a transaction
+        there.
+        """
         if not self.batch:
-            await self.flush(self.loan)  # hooks of all sessions must not run after inbox_done()
+            # Flush the transaction's own session now. It also runs the hooks that are registered for all sessions, and none
+            # may run after inbox_done().
+            await self.flush(self.loan)
         connection, stack = copy(self.connection), AsyncExitStack()
         connection._transaction = None
         loan = await stack.enter_async_context(open_session(self.new_session, connection))
@@ -251,7 +282,10 @@ class SqlalchemyTransaction(Transaction):
             disarm(loan.connection)
 
     async def end(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
-        """Lets each session of a batch end as the transaction has. It only logs the error of a hook after the commit."""
+        """Commits or rolls back each session of a batch, as the transaction has ended, so that its hooks run.
+
+        After the commit, a hook's error is only logged.
+        """
         is_from_hook = self.has_ended and isinstance(error, Exception)
         if error and is_from_hook:
             log_callback(self.deadline.consumer, self.loan.message, error)
@@ -275,10 +309,12 @@ class SqlalchemyTransaction(Transaction):
 
 
 class Savepoint(SqlalchemyTransaction):
-    """Takes the place of the transaction within that of a test. Its Connection is a stand_in()."""
+    """Takes the place of the transaction within a test's transaction. Its Connection comes from stand_in()."""
 
     is_outermost = False
-    outlives_checkin: bool | None = None  # whether the test's transaction does; None if the test keeps the connection
+    # Whether the test's transaction is still open after the pool has got the connection back. None if the test keeps the
+    # connection.
+    outlives_checkin: bool | None = None
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
         self.pooled._connection_record.finalize_callback.append(self.on_checkin)
@@ -298,7 +334,11 @@ class Savepoint(SqlalchemyTransaction):
         self.outlives_checkin = self.driver.in_transaction()
 
     def check_after_release(self) -> None:
-        """Until now, a transaction that a hook of the engine has begun has looked like a test's."""
+        """Raises if test_pool is set outside a test.
+
+        A transaction that a hook of the engine has begun looks like a test's, until the pool gets the connection back and
+        rolls it back.
+        """
         if self.outlives_checkin is False and not isinstance(self.connection.engine.pool, StaticPool):
             raise NoTest(NO_TEST)
         if self.outlives_checkin is not None:  # a StaticPool, or a pool without a reset, can be a test's or not
@@ -311,7 +351,10 @@ def warn_of_test_pool(consumer: str) -> None:
 
 
 def stand_in(connection: Connection) -> Connection:
-    """Returns a copy whose sessions believe that they begin and end the transaction. The test's own stays as it is."""
+    """Returns a copy of the Connection whose sessions only believe that they begin and end the transaction.
+
+    The test's own Connection stays as it is.
+    """
     connection = copy(connection)
     connection._transaction = connection._nested_transaction = None
     disarm(connection)
@@ -319,4 +362,5 @@ def stand_in(connection: Connection) -> Connection:
 
 
 def disarm(connection: Connection) -> None:
+    """Makes the Connection send no COMMIT and no ROLLBACK."""
     vars(connection).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)

@@ -26,7 +26,11 @@ def stop_on_signal() -> Event:
 
 @contextmanager
 def stop_for_work() -> Iterator[Event]:
-    """Outside the main thread, the event is only set if the main thread catches the signals too."""
+    """Yields an event that the signals set, for a call that has got no `stop`.
+
+    Only the main thread can catch signals. In another thread, the event is therefore only set if the main thread catches
+    them too.
+    """
     if is_main := threading.current_thread() is threading.main_thread():
         catch_signals()
     events.append(stop := Event())
@@ -45,7 +49,7 @@ def catch_signals() -> None:
 
 def on_first_signal(*_: object) -> None:
     for number in SIGNALS:
-        # The default action would do nothing in a container's first process.
+        # Restoring the default action would not do, because Linux ignores it in a container's first process.
         signal.signal(number, lambda second, _: os._exit(128 + second))
     for stop in events.copy():
         stop.set()
@@ -59,7 +63,7 @@ def restore_handlers() -> None:
 
 
 def before_fork() -> None:
-    """Holds the signals back. Python drops those that reach a child before after_fork_in_child()."""
+    """Blocks the signals during the fork, because Python drops those that reach a child before after_fork_in_child()."""
     forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
 
 

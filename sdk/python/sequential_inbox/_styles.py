@@ -1,7 +1,7 @@
-"""All that differs between threads and asyncio.
+"""All that differs between the two *styles* of a consumer: threads and asyncio.
 
-The rules are coroutines for both. With threads, everything that they await blocks instead of suspending, so they need
-no event loop: finish() runs one to its end like an ordinary function.
+The package's logic is written as coroutines for both. With threads, everything that they await blocks instead of
+suspending, so they need no event loop: finish() runs a coroutine to its end like an ordinary function.
 """
 
 import asyncio
@@ -34,21 +34,30 @@ class Style(Protocol):
         """Returns a function that starts tasks, of which `count` can run at once. Leaving the block waits for none."""
 
     def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
-        """Starts a task that the caller waits for, or abandons. Tasks that it runs at once have different slots."""
+        """Starts a task that the caller then waits for, or abandons.
+
+        Each slot has one reusable thread, so a caller that runs several tasks at once gives each its own slot.
+        """
 
     def close_connections(self) -> None:
-        """Closes those that a framework keeps for the current thread. Only our own threads call it."""
+        """Closes the database connections that a framework such as Django keeps for the current thread.
+
+        Only our own threads call it.
+        """
 
     def event(self) -> Event: ...
 
     async def wait(self, event: Any, seconds: float) -> None:
-        """Waits for a result of event(), but no longer than this."""
+        """Waits until an event from event() is set, but at most `seconds`."""
 
     async def call(self, handle: Callable[..., object], *arguments: object) -> object:
         """Calls a handler, and returns its result."""
 
     def is_cancellation(self, error: BaseException) -> bool:
-        """Returns whether our own task is being cancelled. A handler also raises CancelledError if it awaits one that was."""
+        """Returns whether the error means that our own task is being cancelled.
+
+        A CancelledError alone does not show that: a handler also raises it if it awaits another task that was cancelled.
+        """
 
 
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -62,8 +71,11 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 class Threads:
-    """Has its own threads, because ThreadPoolExecutor refuses tasks once the main thread has ended, and makes the process
-    wait for an abandoned handler. They are reused, since Django has a connection for each."""
+    """The style of the blocking consumers.
+
+    It has its own threads, because ThreadPoolExecutor refuses tasks once the main thread has ended, and makes the process
+    wait for an abandoned handler. The threads are reused, because Django opens a connection for each.
+    """
 
     def __init__(self) -> None:
         self._callers = threading.local()
@@ -96,7 +108,10 @@ class Threads:
                 tasks.put(None)
 
     def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
-        """Each caller keeps one thread for each slot, until it abandons a task. That ends when nothing refers to its block."""
+        """Each calling thread keeps one thread for each slot, and replaces it if its last task was abandoned.
+
+        A kept thread ends when Python collects its workers() block: after such a replacement, or when the caller ends.
+        """
         own, pid = self._callers, os.getpid()
         if getattr(own, "pid", None) != pid:
             own.pid, own.slots = pid, {}
@@ -129,6 +144,8 @@ class Threads:
 
 
 class Tasks:
+    """The style of the consumers for asyncio."""
+
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[object]] = set()  # the event loop has only weak references
 
@@ -164,7 +181,7 @@ class Tasks:
 
 
 async def join(style: Style, task: Task, seconds: float) -> None:
-    """Waits for the task, but no longer than this."""
+    """Waits until the task has ended, but at most `seconds`."""
     ended = style.event()
     task.add_done_callback(lambda _: ended.set())
     await style.wait(ended, seconds)

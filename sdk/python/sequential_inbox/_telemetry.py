@@ -13,18 +13,23 @@ try:
     from opentelemetry import context, metrics, propagate, trace
 
     HAS_API = True
-except Exception:  # it also raises if its environment variables name a propagator that is not installed
+except Exception:  # the import also fails if an environment variable names a propagator that is not installed
     HAS_API = False
 
 SCOPE = "sequential_inbox"
 BUCKETS = 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10  # those of the semantic conventions
-MAX_HEADERS = 16_384  # in jsonb's text, a number can be 50 times as long, and the inbox's limit is 1 MiB
+# Headers with more bytes than this get no trace context. The inbox accepts 1 MiB of them, measured in jsonb's text, where a
+# number can be 50 times as long as in ours.
+MAX_HEADERS = 16_384
 
 Ending = Outcome | Literal["error", "repeated"]
 
 
 class Span:
-    """The span and the measurement of a message or a list. A worker's current span is that of work(), and not the parent."""
+    """The span and the metrics of one attempt at a message, or at a bulk handler's list.
+
+    In a worker, the current span is that of whoever has called work(), so it does not become the parent.
+    """
 
     def __init__(self, consumer: str, subject: Message | list[Message], is_worker: bool) -> None:
         self.start = time.monotonic()
@@ -63,7 +68,11 @@ class Span:
         self.attributes["error.type"] = type(error).__qualname__
 
     def end(self, *outcomes: Ending) -> None:
-        """Counts a message for each outcome, except "repeated". A list's span says "processed" if any message is."""
+        """Ends the span, and counts a message for each outcome.
+
+        "repeated" is not counted: it means that the messages were rolled back and will run again. The span of a list says
+        "processed" if any of its messages is.
+        """
         self.attributes["inbox.outcome"] = "processed" if "processed" in outcomes else outcomes[0]
         if HAS_API and "repeated" not in outcomes:
             with suppress(Exception):
@@ -99,6 +108,7 @@ def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def parent_context(headers: object, is_worker: bool) -> "context.Context":
+    """Prefers the trace that the headers name. The caller's span wins if it belongs to that trace, or they name none."""
     named, current = extract(headers), context.get_current()
     return current if not is_worker and trace_of(named) in (0, trace_of(current)) else named
 

@@ -1,4 +1,4 @@
-"""What the rules need from a driver or an ORM, and how they run a transaction with it."""
+"""The interface that each driver or ORM implements, and the code that runs a transaction safely through it."""
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -30,7 +30,7 @@ class Transaction(ABC):
     deadline: Deadline
     driver: Driver
     is_outermost = True  # false for a savepoint in the transaction of a test
-    has_ended = False  # only confirm_end() sets it
+    has_ended = False  # whether it is known to have committed; only confirm_end() sets it
 
     @abstractmethod
     async def query(self, sql: str, values: Arguments) -> Sequence[Sequence[Any]]:
@@ -50,12 +50,19 @@ class Transaction(ABC):
         return self.driver.is_intact()
 
     async def check_open_transaction(self) -> None:
-        """A hook of the pool that runs a statement begins one at each checkout. One that has written is somebody else's."""
+        """Decides about a transaction that was already open when the pool handed out the connection.
+
+        A hook of the pool that runs a statement begins one at each checkout, and we can use it. A transaction that has
+        written, or that we cannot commit, is somebody else's, so this raises ForeignTransaction.
+        """
         if not self.driver.can_commit() or (await self.query(HAS_WRITTEN, {}))[0][0]:
             raise ForeignTransaction(FOREIGN)
 
     def confirm_end(self) -> None:
-        """Follows the commit, which may only have released a savepoint. Call it before others can use the connection."""
+        """Checks that the commit has ended the transaction, and has not just released a savepoint.
+
+        Call it before others can use the connection.
+        """
         if self.is_outermost and self.driver.in_transaction():
             raise ConnectionError(NOT_COMMITTED)
         self.has_ended = True
@@ -70,7 +77,10 @@ class Transaction(ABC):
 
 @asynccontextmanager
 async def rollback_after_failed_commit(driver: Driver, deadline: Deadline) -> AsyncIterator[None]:
-    """PostgreSQL needs no ROLLBACK then, so the drivers send none. Pgpool-II refuses each BEGIN until it has seen one."""
+    """Sends a ROLLBACK if the COMMIT in its block fails.
+
+    PostgreSQL needs none then, so the drivers send none. But Pgpool-II refuses each further BEGIN until it has seen one.
+    """
     try:
         yield
     except Exception as error:
@@ -97,12 +107,13 @@ class Transactions(Policy[Handler], ABC):
     def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
-        It has the deadline watch the connection, commits within rollback_after_failed_commit(), and calls confirm_end().
-        It never leaves the connection to its next user inside the transaction. In that of a test, it makes a savepoint.
+        An implementation must have the deadline watch the connection, commit within rollback_after_failed_commit(), and
+        call confirm_end(). It must never return the connection to its pool inside the transaction. Within a test's
+        transaction, it makes a savepoint instead.
         """
 
     def _semaphore(self) -> Semaphore:
-        """Asks for the pool each time, because an application can resize or replace it."""
+        """Returns the pool's semaphore. It looks the pool up each time, because an application can resize or replace it."""
         semaphore = semaphore_of(self._pool_key())
         if self.concurrency > 1:
             semaphore.fit(self._pool_size())
@@ -115,12 +126,14 @@ class Transactions(Policy[Handler], ABC):
     async def _transaction(
         self, deadline: Deadline, isolation: Isolation | None = None, is_local: bool = False
     ) -> AsyncIterator[Transaction]:
-        """Ends without an error only if the top-level transaction has committed, except in that of a test (W5).
+        """Runs the block in a transaction. `is_local` says that its COMMIT does not wait for a standby.
 
-        It raises the block's error, even if the rollback fails too, or swallows it as psycopg does with its Rollback.
+        It ends without an error only if the top-level transaction has committed, except within a test's transaction (W5).
+        It raises the block's error even if the rollback fails too, or if the driver swallows that error, as psycopg does
+        with its Rollback.
         """
         failure, commits = None, None if is_local else commits_of(self._pool_key())
-        if commits:  # or a handler would run in vain
+        if commits:  # while another COMMIT hangs, a handler would run in vain
             await commits.wait_for_trial(self._style)
         try:
             async with self._begin(deadline, isolation) as transaction:
@@ -154,12 +167,12 @@ class Transactions(Policy[Handler], ABC):
     async def _query(
         self, transaction: Transaction, sql: str, values: Arguments, patience: Patience | None = None
     ) -> Sequence[Sequence[Any]]:
-        """Without patience, it must be answered promptly."""
+        """Runs one of our statements under a deadline: 10 seconds, or the longer time that `patience` allows."""
         transaction.deadline.expect_answer(patience, transaction.driver)
         try:
             rows = await transaction.query(sql, values)
         except Exception as error:
-            if has_outdated_library(error):  # only a new session loads the new one
+            if has_outdated_library(error):  # only a new session loads the upgraded library
                 await transaction.abort()
             raise
         transaction.deadline.expect_answer()

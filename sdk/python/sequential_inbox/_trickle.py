@@ -1,11 +1,13 @@
-"""Lets a bulk consumer's workers collect messages that are released one by one (W44).
+"""Lets a bulk consumer's workers collect stored messages that become due one by one (W44).
 
-A list has a fixed cost, so polling without a pause would spend the server's time on lists of one or two messages. A short
-poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll at once. If that
-returns a context of the list again, the context has a backlog, and the pause ends.
+Each call of a bulk handler has a fixed cost, so polling without a pause would spend the server's time on lists of one or
+two messages. A poll that returns few messages is a *trickle*, and starts a pause. When its list has finished, the workers
+*follow up* with one poll at once. If that poll returns a context of the list again, the context has a backlog, and the
+pause ends.
 
-The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls that
-found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
+The follow-up misses a busy context if the broker's loop has locked that context just then. A context therefore also counts
+as a backlog if one of the last two polls that found anything has returned it. Otherwise the loop would store its messages
+faster than the workers drain them.
 """
 
 import math
@@ -16,7 +18,8 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 PAUSE_SECONDS = 0.1
-# After a crash, polls alternate between one suspect and a few other messages. For so long, they count as a backlog.
+# After a crash, polls alternate between one suspect, which must run alone, and a few other messages. For this long after a
+# suspect, such short polls count as a backlog.
 AFTER_SUSPECT_SECONDS = 1
 
 Contexts = Sequence[str | None]  # one for each message
@@ -25,9 +28,10 @@ Contexts = Sequence[str | None]  # one for each message
 class Flow(Enum):
     """What a poll has found."""
 
-    BACKLOG = auto()  # the broker's reader yields to it. All polls for a single-message handler count as this.
+    BACKLOG = auto()  # the broker's loop slows down for it; without a bulk handler, each poll counts as this
     TRICKLE = auto()
-    LATE_TRICKLE = auto()  # a trickle in a follow-up. It gets none of its own, or there would never be a pause.
+    # A trickle that a follow-up has found. It gets no follow-up of its own, or there would never be a pause.
+    LATE_TRICKLE = auto()
 
 
 class Trickle:
@@ -37,11 +41,13 @@ class Trickle:
         self.enough, self.pause = enough, pause
         self.lock = threading.Lock()
         self.paused_until = self.suspect_at = -math.inf
-        self.owes_poll = False  # a put or a finished list is waiting for one, which goes before the pause
-        self.follows_backlog = False  # until that follow-up has ended, the reader yields, and so keeps its locks off it
+        self.owes_poll = False  # after put() or a finished list, the next poll comes without a pause
+        # A backlog's follow-up is due or running. The broker's loop waits meanwhile, so that its locks hide no context from
+        # that poll.
+        self.follows_backlog = False
         self.finished: set[str | None] = set()  # the contexts that the next poll follows up
-        self.followed: set[str | None] = set()  # those that the running poll does
-        self.recent: deque[set[str | None]] = deque(maxlen=2)  # those of the last polls that found any
+        self.followed: set[str | None] = set()  # the contexts that the running poll follows up
+        self.recent: deque[set[str | None]] = deque(maxlen=2)  # the contexts of the last two polls that found any
 
     def is_short(self, contexts: Contexts) -> bool:
         return len(contexts) < self.enough

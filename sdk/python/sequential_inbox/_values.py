@@ -23,7 +23,7 @@ def as_stored(message: Message) -> Message:
 
 
 def envelope(stored: Message) -> dict[str, object]:
-    """Returns the arguments that identify a result of as_stored()."""
+    """Returns the SQL arguments that identify a message. Pass it a result of as_stored()."""
     return {"id": stored.id, "context": stored.context, "type": stored.type, "position": _position(stored.position)}
 
 
@@ -38,7 +38,7 @@ def payload_size(message: Message) -> int:
 
 
 def as_text(payload: bytes) -> str | None:
-    """Returns the payload_text that a database in UTF-8 would."""
+    """Returns the payload as a database in UTF-8 would show it in payload_text, or None if it is not valid text."""
     with suppress(UnicodeDecodeError):
         return None if b"\0" in payload else payload.decode()
     return None
@@ -75,7 +75,8 @@ def _position(value: object) -> int | None:
         return None
     if isinstance(value, bool) or not isinstance(value, int):
         raise wrong_type("position", "an integer", value)
-    # Both limits are invalid positions, which the inbox dead-letters. Beyond them, no call would even reach it.
+    # A position beyond bigint would fail the call itself, for ever. Clamped, it is still invalid, but reaches the inbox,
+    # which dead-letters the message.
     return min(max(int(value), -MAX_BIGINT), MAX_BIGINT)
 
 

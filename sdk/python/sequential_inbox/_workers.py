@@ -1,4 +1,8 @@
-"""The rules for stored messages: one loop polls, and hands each idle worker a share of the result."""
+"""Runs the messages that the inbox has stored. One loop polls, and hands each idle worker a *share* of the result.
+
+A *run* is the polled messages of one context, which one worker handles in order. A *suspect* is a message that was leased
+during a crash. It has `alone` set, and no other poll of the process may start while it runs (W20).
+"""
 
 import logging
 import math
@@ -28,7 +32,9 @@ from ._trickle import PAUSE_SECONDS, Flow, Trickle
 FIRST_PAUSE_SECONDS = 0.01
 OUTAGE_SECONDS = 1
 SHARE_SECONDS = 1
-SHORTEST_RUN = 4  # or one busy context would need a poll for each message (W19)
+# A poll may fetch at least this many messages of each context. With only one, a busy context would need a poll for every
+# message (W19).
+SHORTEST_RUN = 4
 GATE_SECONDS = 0.02
 TICK_SECONDS = 0.1
 NOT_INSTALLED = "3F000", "42883"
@@ -50,33 +56,41 @@ class Workers:
         self.size, self.backpressure, self.style = size, backpressure, consumer._style
         self.leases = Leases(consumer)
         self.workers: set[WorkerState] = set()  # only the busy workers
-        self.draining: set[WorkerState] = set()  # those of them to which the broker's reader yields
+        self.draining: set[WorkerState] = set()  # the busy workers that have a backlog, for which the broker's loop slows down
         enough = min(consumer.batch_size, BULK_MESSAGES_PER_TASK) if consumer._is_bulk() else 0
         self.trickle = Trickle(enough, min(PAUSE_SECONDS, consumer.poll_interval.total_seconds()))
         self.permits: list[Permit] = []  # one for each idle worker that the next poll is for
         self.permit_wake = self.style.event()  # ends the wait for a permit
-        self.wake = self.style.event()  # there may be something to poll
+        self.wake = self.style.event()  # is set when there may be something to poll
         self.stopping = self.style.event()
         self.pause = 0.0  # the wait after the last poll
         self.had_result = True
         self.has_failed = False
         self.has_name = False
-        self.has_leases = False  # from before a poll's COMMIT until its messages are with the workers
+        self.has_leases = False  # true from just before a poll's COMMIT until the workers have its messages
 
     def is_alive(self) -> bool:
-        """The workers without an overdue handler may be waiting for the connections that those handlers hold (W33)."""
+        """Returns false after a fatal error, or if handlers that have outlived their lease hold everything up (W33).
+
+        One such handler is enough if no message has finished for a lease: the other workers may be waiting for its
+        connection.
+        """
         overdue = sum(it.overdue_at < time.monotonic() for it in self.workers.copy())
         is_stuck = time.monotonic() > self.backpressure.finished_at + self.consumer.lease.total_seconds()
         return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
+        """Returns whether there is a backlog, for which the broker's loop should slow down."""
         return bool(self.draining) or self.trickle.follows_backlog or self.had_result
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
 
     def holds_messages(self) -> bool:
-        """Looks at the places in the order in which a message passes through them."""
+        """Returns whether any leased message is still here.
+
+        It checks the places in the order in which a message passes through them, so that it cannot miss one that is moving.
+        """
         return self.has_leases or bool(self.workers or self.leases.owed)
 
     async def run(self) -> None:
@@ -100,14 +114,15 @@ class Workers:
             return
         for worker in self.workers.copy():
             worker.cancel()
-        # Cancelled workers give their messages back. A poller without leases may be waiting for a connection or a lock.
+        # Wait until the cancelled workers have given their messages back. A poller that has no leases is not worth waiting
+        # for: it may be waiting for a connection or a lock.
         await self.wait_until(lambda: poller.done() or not self.holds_messages(), ended, PROMPT_SECONDS)
         poller.cancel()
         for permit in self.permits.copy():  # a thread cannot be cancelled, and may hang in its poll
             permit.release()
 
     async def wait_until(self, condition: Callable[[], bool], ended: Event, seconds: float) -> None:
-        """Looks again and again, because `stop` is the caller's event, and may be of the other style."""
+        """Checks the condition at each tick, because it cannot wait for the user's `stop`, which may be of the other style."""
         end = time.monotonic() + seconds
         while not condition() and time.monotonic() < end:
             await self.style.wait(ended, TICK_SECONDS)
@@ -119,7 +134,7 @@ class Workers:
                 if len(self.workers) == self.concurrency:
                     await self.sleep(math.inf)
                 elif not await self.leases.settle():
-                    gate.leave(self)  # no suspect may wait for its poll
+                    gate.leave(self)  # this poller will not poll soon, so no suspect should wait for it
                     await self.style.wait(self.stopping, OUTAGE_SECONDS)
                 elif seconds := self.trickle.seconds_left():
                     await self.sleep(seconds)
@@ -144,9 +159,10 @@ class Workers:
         await self.leases.settle()
 
     async def get_permits(self) -> bool:
-        """Waits for one permit, and adds those that are free. That comes before the poll, so no lease runs meanwhile.
+        """Waits for one permit of the pool, and adds those that are free, up to one for each idle worker.
 
-        Returns false at a stop, or if there are messages to give back first.
+        That comes before the poll, so that no lease runs during the wait. Returns false if work() is stopping, or if there
+        are messages to give back first.
         """
         semaphore = self.consumer._semaphore()
         self.permits.append(first := Permit(semaphore, self.consumer, is_for_worker=True))
@@ -164,13 +180,14 @@ class Workers:
             self.permits.pop().release()
 
     async def sleep(self, seconds: float) -> None:
-        """Whoever sets `wake` has changed something before, so look after this returns."""
+        """Waits for `wake`, but at most `seconds`. Whoever sets it has changed the state before, so check that afterwards."""
         await self.style.wait(self.wake, seconds)
         if self.wake.is_set():
             self.wake.clear()
             self.pause = min(self.pause, FIRST_PAUSE_SECONDS / 2)
 
     async def dispatch(self, start: Start) -> None:
+        """Polls once, and starts a worker for each share of the result."""
         idle = len(self.permits)
         self.trickle.begin_poll()
         try:
@@ -222,7 +239,10 @@ class Workers:
             return None
 
     def accept_leases(self) -> None:
-        """Sets the flag before it looks, so that shut_down() either waits for these leases, or they are rolled back."""
+        """Runs before a poll commits, and rolls it back if work() is stopping.
+
+        It sets `has_leases` before it checks, so that shut_down() either waits for these leases, or they are rolled back.
+        """
         self.has_leases = True
         if self.is_stopping():
             raise Cancelled
@@ -235,7 +255,11 @@ class Workers:
         self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Job], flow: Flow) -> None:
-        """Opens the gate when the suspect ends, or hangs. A poll that hangs must not use up the suspect's whole lease."""
+        """Runs a suspect once the other polls of the process have ended, and then lets them poll again.
+
+        If a poll hangs for half a lease, the suspect is given back, because an expired lease would count as a crash. If the
+        suspect's own handler hangs, the others may poll again after one lease.
+        """
         polled_at, lease = time.monotonic(), self.consumer.lease.total_seconds()
         try:
             while gate.has_polls() and time.monotonic() < polled_at + lease / 2 and not self.is_stopping():
@@ -248,7 +272,7 @@ class Workers:
 
     def start_worker(self, start: Start, share: list[Job], flow: Flow) -> Task:
         def end(_: object) -> None:
-            permit.release()  # a task can be cancelled before it begins
+            permit.release()  # work_on() releases it too, but a task can be cancelled before it begins
             self.trickle.end_list(flow, contexts)
             self.draining.discard(worker)
             self.workers.remove(worker)
@@ -260,14 +284,17 @@ class Workers:
             self.draining.add(worker)
         contexts = contexts_of(share)
         batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
-        permit = self.permits[-1]  # stays there until the task has it, so that shut_down() finds it otherwise
+        permit = self.permits[-1]  # it stays in the list until the task has it, so that shut_down() can release it
         task = start(self.work_on(worker, batches, permit))
         self.permits.pop()
         task.add_done_callback(end)
         return task
 
     async def work_on(self, worker: WorkerState, share: Batches, permit: Permit) -> None:
-        """After a second, a worker only sees a failed batch or list through, and gives the rest back to the others (W38)."""
+        """Runs a share for about a second, and gives the rest back, so that idle workers can poll it (W38).
+
+        The parts of a failed batch or list still run after that second, because the next poll would join them again.
+        """
         end = time.monotonic() + SHARE_SECONDS
         current_worker.set(worker)  # each task has a context of its own
         with permit:
@@ -300,7 +327,8 @@ class Workers:
         last, outcome = finished[-1]
         if outcome != "processed":
             rest = pop_run(share.todo, last)[1:]
-            # A recorded failure has ended the leases of its context itself. The process() of a subclass may return None.
+            # The rest of the run cannot go on. A recorded failure has already ended the leases of its context. In all other
+            # cases we give them back, including a subclass whose process() returns None.
             if outcome not in ("retry", "postponed", "dead_letter"):
                 await self.leases.give_back(rest)
 
@@ -310,7 +338,7 @@ def contexts_of(jobs: list[Job]) -> list[str | None]:
 
 
 def pop_run(todo: deque[Job], first: Job) -> list[Job]:
-    """Returns the message, and those of its context that wait for it."""
+    """Returns `first`, and the following messages of its context, which it removes from `todo`."""
     run = [first]
     while todo and first.message.context is not None and todo[0].message.context == first.message.context:
         run.append(todo.popleft())
@@ -318,6 +346,7 @@ def pop_run(todo: deque[Job], first: Job) -> list[Job]:
 
 
 def spread(runs: list[list[Job]], workers: int) -> list[list[Job]]:
+    """Divides whole runs among the workers, about evenly."""
     shares = runs[:workers]
     for run in runs[workers:]:
         min(shares, key=len).extend(run)

@@ -157,14 +157,15 @@ class _DjangoTransaction(Transaction):
                 self.db.on_commit(callback, is_robust)  # after the commit, this runs it at once
             except Exception as error:
                 log_callback(self.deadline.consumer, message, error)
-                if message:  # in a list, the later callbacks may belong to other messages
+                if message:  # with a bulk handler, the later callbacks may belong to other messages, and still run
                     return
 
     @contextmanager
     def share_connections(self) -> Iterator[None]:
-        """Lends the caller's connections to the thread of a timeout, whose own would write outside the transaction.
+        """Lends the caller's connections to the thread in which a handler with a timeout runs.
 
-        That thread outlives the call, so it must keep no connection to the other databases either.
+        On its own connection, that thread would write outside the transaction. It also outlives the call, so it must keep
+        no connection to the other databases either.
         """
         self.was_shared = True  # before the check, so that abort() either sees this or is seen
         shared = [self.db] if self.is_aborted else [self.db, *self.others]
@@ -185,7 +186,10 @@ class _DjangoTransaction(Transaction):
         return not self.db.needs_rollback and self.driver.is_intact()
 
     def is_left_open(self) -> bool:
-        """If a handler has not left one of its atomic blocks, the end of ours has only ended that savepoint."""
+        """Returns whether the transaction is still open after our atomic block has ended.
+
+        If a handler has entered an atomic block and never left it, the end of ours has only ended that block's savepoint.
+        """
         if self.has_ended or self.is_aborted or not self.is_outermost:
             return False
         return self.db.in_atomic_block or (self.db.connection is not None and self.driver.in_transaction())
@@ -226,7 +230,8 @@ def _in_test_case() -> bool:
 def _as_a_request() -> Iterator[None]:
     """Closes the broken and the expired connections of the other aliases, as Django does around each request.
 
-    Django would also close one that the caller of process() has opened, and may be reading its messages from.
+    Unlike Django, it spares a connection that the caller of process() has opened, because the caller may be reading its
+    messages from that connection.
     """
 
     def others() -> list[BaseDatabaseWrapper]:
@@ -247,10 +252,12 @@ def _as_a_request() -> Iterator[None]:
 
 
 def _outside_atomic(is_test_pool: bool) -> AbstractContextManager[object]:
+    """Returns a block in which put() can commit by itself, even if the caller is in an atomic block."""
     if is_test_pool:
         return nullcontext()
     if _in_test_case():
-        # A second connection would commit, and wait for the test's locks. This block is one that durable=True accepts.
+        # In a TestCase, a second connection would really commit, and would wait for the test's locks. Instead, open a block
+        # that looks like the TestCase's own, because our atomic(durable=True) may be nested only in such a block.
         block: Any = transaction.atomic()
         block._from_testcase = True
         return cast(AbstractContextManager[object], block)

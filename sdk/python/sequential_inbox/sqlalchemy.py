@@ -92,7 +92,10 @@ class AsyncConsumer(Async[Callable[[AsyncSession, _message.Message], Awaitable[o
 def _engine_and_sessions(
     given: Any, engine_class: type[Any], maker_class: type[Any], session_class: NewSession
 ) -> tuple[Any, NewSession]:
-    """Runs for each transaction too, because configure() can change a sessionmaker."""
+    """Checks the user's engine or sessionmaker, and returns the engine and a function that makes sessions.
+
+    It runs again for each transaction, because configure() can change a sessionmaker.
+    """
     if is_maker := isinstance(given, maker_class):
         _check_sessions(given)
     engine = given.kw.get("bind") if is_maker else given
@@ -106,7 +109,10 @@ def _engine_and_sessions(
 
 
 def _size_of(pool: object) -> float:
-    """Other kinds count as one connection: a StaticPool, for example, would give the same one to all threads."""
+    """Returns how many connections the pool can lend at once.
+
+    An unknown kind of pool counts as one connection: a StaticPool, for example, would give the same one to all threads.
+    """
     if isinstance(pool, QueuePool):
         return math.inf if pool._max_overflow < 0 else pool.size() + pool._max_overflow
     return math.inf if isinstance(pool, NullPool) else 1

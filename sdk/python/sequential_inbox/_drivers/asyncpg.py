@@ -38,10 +38,10 @@ class Asyncpg:
     def in_transaction(self) -> bool:
         return not self.db.is_closed() and bool(self.db.is_in_transaction())
 
-    is_intact = in_transaction  # it does not tell whether the transaction has failed
+    is_intact = in_transaction  # asyncpg does not tell whether the transaction has failed
 
     def cut(self, cancels: bool) -> None:
-        """asyncpg's terminate() sends no cancel, and its close() waits for the server."""
+        """Sends the cancel request itself, because asyncpg's terminate() sends none, and its close() waits for the server."""
 
         async def cancel() -> None:
             with suppress(Exception):
@@ -70,12 +70,13 @@ class Asyncpg:
         return lambda: None
 
     def complete_close(self) -> None:
-        """Awaits nothing, because a cancel scope of anyio cancels each await.
+        """Closes the socket of a connection whose close() was cancelled.
 
-        Before version 0.32, a cancelled close() can leave the socket open, and the session would keep its locks.
+        Before version 0.32, asyncpg can leave that socket open, and the session would keep its locks. This method awaits
+        nothing, because a cancel scope of anyio cancels each await.
         """
         if self.db.is_closed() and not self.db._transport.is_closing():
             self.db._transport.abort()
 
     async def disconnect(self) -> None:
-        """asyncpg cancels the statement when it is closed."""
+        """Does nothing, because asyncpg itself cancels the running statement when its connection is closed."""

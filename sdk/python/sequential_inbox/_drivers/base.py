@@ -1,4 +1,4 @@
-"""What all adapters do with a driver's connection.
+"""The operations on a driver's connection that the consumers for psycopg, Django and SQLAlchemy share.
 
 A tracer may have replaced the connection with a proxy, so nothing here depends on its type().
 """
@@ -14,17 +14,17 @@ CANCEL_SECONDS = 5
 
 
 class Driver(Protocol):
-    can_cancel: bool  # in cut()
+    can_cancel: bool  # whether cut() can also cancel the statement in the server
 
     async def begin(self, isolation: Isolation | None) -> None:
-        """Sends the BEGIN that the driver would send before the first statement, if it can.
+        """Sends now the BEGIN that the driver would send before the first statement, if the driver allows that.
 
-        If the connection is dead, that statement fails too, and with an error that the ORM has seen. If this
-        raises, the connection's state is unknown, and the caller must discard it.
+        It ignores a dead connection: the first statement then fails too, and with an error that the ORM has seen. If it
+        does raise, the connection's state is unknown, and the caller must discard it.
         """
 
     def can_commit(self) -> bool:
-        """Returns whether a commit would end the open transaction, which was there before our BEGIN."""
+        """Returns whether the driver's commit would really end a transaction that was already open before our BEGIN."""
 
     async def send_rollback(self) -> None:
         """Sends a ROLLBACK and no BEGIN, although the driver knows of no transaction."""
@@ -36,14 +36,19 @@ class Driver(Protocol):
         """Returns false if the driver knows that the transaction has ended or failed."""
 
     def cut(self, cancels: bool) -> None:
-        """Makes the running statement fail, and the pool discard the connection. It waits for nothing, in any thread.
+        """Makes the running statement fail, and the pool discard the connection. Any thread can call it, and it never
+        waits.
 
-        It shuts the socket down before it cancels. Otherwise the rollback could still succeed, and the pool would
-        keep a dead connection.
+        With `cancels`, it also cancels the statement in the server, but only after it has shut the socket down. Otherwise
+        the rollback could still succeed, and the pool would keep a dead connection.
         """
 
     def forbid_cancel(self) -> Callable[[], None]:
-        """Until the result is called, Ctrl-C or a cancelled task closes the connection, instead of sending a cancel."""
+        """Makes Ctrl-C or a cancelled task close the connection, instead of sending a cancel request.
+
+        That protects a COMMIT, which reports success if it is cancelled while it waits for a standby. Call the result to
+        undo it.
+        """
 
     async def disconnect(self) -> None:
         """Prepares the ORM's close() of a connection that another thread or task may be using."""

@@ -27,7 +27,11 @@ class Psycopg:
         self.db = db
 
     def beginning_at(self, isolation: Isolation | None) -> AbstractContextManager[None]:
-        """Encloses a BEGIN. The public isolation_level could not be reset before the callbacks after the commit."""
+        """Makes a BEGIN within the block set this isolation level.
+
+        psycopg's public isolation_level is of no use here, because we could not reset it before the callbacks that follow
+        the commit.
+        """
         return self.beginning_with(f"BEGIN ISOLATION LEVEL {isolation}") if isolation else nullcontext()
 
     @contextmanager
@@ -43,7 +47,7 @@ class Psycopg:
             await self.run(self.db._start_query())
 
     def can_commit(self) -> bool:
-        return self.is_intact() and not self.db._num_transactions  # the open blocks of transaction()
+        return self.is_intact() and not self.db._num_transactions  # psycopg's count of open transaction() blocks
 
     async def send_rollback(self) -> None:
         await self.run(self.db._exec_command(b"ROLLBACK"))
@@ -64,7 +68,7 @@ class Psycopg:
 
     def cut(self, cancels: bool) -> None:
         request = None
-        with suppress(Error):  # libpq before version 17 cannot do it
+        with suppress(Error):  # libpq before version 17 has no cancel that does not block
             request = self.db.pgconn.cancel_conn() if cancels else None
         shut_down(self.db.fileno())
         if request is not None:
@@ -96,8 +100,8 @@ class Psycopg:
                 await db.cancel_safe(timeout=CANCEL_SECONDS)
         with suppress(Error):
             shut_down(db.fileno())
-        # Let the others leave libpq before we free its memory. A handler that hangs in a COPY block keeps the lock, but
-        # is not in libpq.
+        # Wait until other threads or tasks have left libpq, before we free its memory. The wait is limited, because a
+        # handler that hangs in a COPY block keeps the lock, although it is not in libpq.
         if isinstance(db, Connection):
             if db.lock.acquire(timeout=LOCK_SECONDS):
                 db.lock.release()
@@ -109,7 +113,7 @@ class Psycopg:
 
 
 def send_cancel(request: PGcancelConn) -> None:
-    """Connection.cancel_safe() would need the connection, which its owner is about to close."""
+    """Sends a cancel request. Connection.cancel_safe() would need the connection, which its owner is about to close."""
     events = {PollingStatus.READING: selectors.EVENT_READ, PollingStatus.WRITING: selectors.EVENT_WRITE}
     with suppress(Error, OSError):
         request.start()

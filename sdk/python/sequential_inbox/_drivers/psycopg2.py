@@ -19,7 +19,7 @@ class Psycopg2:
         self.db = db
 
     async def begin(self, isolation: Isolation | None) -> None:
-        """Only a statement makes psycopg2 send BEGIN."""
+        """psycopg2 sends BEGIN only together with a statement, so without an isolation level, this does nothing."""
         if isolation:
             with suppress(Error), self.db.cursor() as cursor:
                 cursor.execute(f"SET TRANSACTION ISOLATION LEVEL {isolation}")
@@ -54,11 +54,14 @@ class Psycopg2:
                 self.db.cancel()
         with suppress(Error):
             shut_down(self.db.fileno())
-        self.db.close()  # it waits until the others have left libpq
+        self.db.close()  # this waits until other threads have left libpq
 
 
 def check_reachable(descriptor: int) -> None:
-    """Raises OSError if the server of this socket has vanished. psycopg2's cancel has no timeout, and stops all threads."""
+    """Raises OSError if the server of this socket has vanished.
+
+    Call it before psycopg2's cancel(), which has no timeout, and stops all threads while it waits.
+    """
     with socket.socket(fileno=socket.dup(descriptor)) as copy, socket.socket(copy.family) as probe:
         probe.settimeout(CANCEL_SECONDS)
         probe.connect(copy.getpeername())

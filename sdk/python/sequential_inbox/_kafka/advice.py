@@ -1,4 +1,7 @@
-"""Says what to do about a wrong configuration. The words are fixed, because the server's own can quote a payload."""
+"""Says what to do about an error of the database that a wrong configuration causes.
+
+The log shows these fixed texts, because the server's own message can quote a payload.
+"""
 
 # The clients for the other languages have the same list.
 ADVICE = {

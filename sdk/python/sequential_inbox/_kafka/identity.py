@@ -1,4 +1,8 @@
-"""Applies the application's `identify`, and tells bad content, which no repeat can cure, from its other errors."""
+"""Applies the application's `identify`, which finds a record's id and context.
+
+If it fails for bad content, no repeat can help, so the record becomes a dead letter. After any other error, the record is
+repeated.
+"""
 
 import inspect
 import logging
@@ -12,7 +16,8 @@ from .._values import as_stored, envelope, wrong_type
 
 Identify = Callable[[Message], Message | Awaitable[Message]]
 
-# The built-in ones also stand for a missing field, or one of the wrong type. JSON's and Pydantic's errors are ValueErrors.
+# The errors that mean bad content. The built-in ones also cover a missing field, or one of the wrong type. The errors of
+# JSON and Pydantic are ValueErrors.
 BAD_CONTENT = {
     "avro.errors.AvroException",
     "builtins.ArithmeticError",
@@ -45,7 +50,11 @@ log = logging.getLogger("sequential_inbox")
 
 
 async def identified(consumer: str, message: Message, identify: Identify, can_await: bool, logged: set[str]) -> Message:
-    """Raises if the record must be repeated. A bug fails for each record, so the kinds of error in `logged` get no stack."""
+    """Returns the message with its new identity, or with none if its content is bad. Raises if it must be repeated.
+
+    A bug in `identify` fails for each record, so the stack is logged only once for each kind of error. `logged` has those
+    kinds.
+    """
     try:
         result = identify(fresh(message))
         if can_await and inspect.isawaitable(result):
@@ -69,16 +78,24 @@ def place(message: Message) -> str:
 
 
 def unidentified(message: Message, error: Exception) -> Message:
-    """Without an id, it is a dead letter. The error's text could vary, and a redelivery would then leave another one."""
+    """Returns the message without an id, which the inbox stores as a dead letter.
+
+    The inbox recognizes its redelivery by content and headers. The headers therefore get only the error's class: its text
+    could vary, and each redelivery would then leave another dead letter.
+    """
     headers = {**(message.headers or {}), "identity_error": type(error).__name__}
     return Message(None, payload=message.payload, message_key=message.message_key, headers=headers)
 
 
 def is_bad_content(error: Exception) -> bool:
-    """An unknown error is not, because a schema registry may be down. A parser can wrap that in an error of its own."""
+    """Returns whether the record itself is the cause of the error.
+
+    An unknown error does not count, because a schema registry may be down. Nor does a parser's error that wraps such an
+    outage.
+    """
     if request := decision(error):
         return isinstance(request, Permanent)
-    if isinstance(error, FrozenInstanceError):  # an AttributeError, but it would recur for each record
+    if isinstance(error, FrozenInstanceError):  # this AttributeError is a bug of `identify`, and would recur for each record
         return False
     has_outage = any(is_instance(it, OUTAGES) or sqlstate(it) for it in causes(error, with_contexts=True))
     return not has_outage and any(is_instance(it, BAD_CONTENT) for it in causes(error))

@@ -11,8 +11,10 @@ DEFAULTS = {
     "topic.metadata.refresh.interval.ms": 10_000,
 }
 NO_COMMITS = "no offset would ever be committed. Only those of finished polls are, so auto-commit is safe"
-ZERO = r"\s*[+-]?(0x0+(?![0-9a-f])|0(?!x[0-9a-f])0*(?![0-7])).*"  # as C's strtol() reads it, which ignores a suffix
-# Each pattern has all spellings that librdkafka accepts for the value. confluent-kafka passes it the result of str().
+# The spellings of 0 for C's strtol(), which also reads octal and hexadecimal, and ignores a suffix.
+ZERO = r"\s*[+-]?(0x0+(?![0-9a-f])|0(?!x[0-9a-f])0*(?![0-7])).*"
+# The values that the loop refuses, with the reason. Each pattern matches all spellings that librdkafka accepts for the
+# value. confluent-kafka passes each value through str() first.
 REFUSED = {
     "enable.auto.offset.store": ("true|t|1", "it would acknowledge records before the inbox has them"),
     "isolation.level": (r"\s*read_uncommitted", "it would process the records of aborted transactions"),
@@ -28,9 +30,14 @@ def addresses(settings: Mapping[str, Any]) -> str:
 
 
 def complete(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Adds the defaults before the user's settings, so that those also win under another name, such as "topic.…"."""
+    """Returns the user's settings with the defaults, and raises for a setting that could lose records.
+
+    The defaults come first, so that the user's setting also wins if it has another name, such as one with the prefix
+    "topic.".
+    """
     settings = {**DEFAULTS, **config}
-    settings.update(settings.pop("default.topic.config", {}))  # as confluent-kafka would, whatever settings it has
+    # confluent-kafka merges this old form too, so the checks below must see it.
+    settings.update(settings.pop("default.topic.config", {}))
     for name, (pattern, reason) in REFUSED.items():
         if re.fullmatch(pattern, str(settings.get(name)), re.IGNORECASE | re.DOTALL):
             raise ValueError(f"remove the Kafka setting {name}: {reason}")

@@ -28,7 +28,7 @@ class Watch:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """It looks from a thread of its own, because `identify` may block the event loop."""
+        """Watches during the block, from a thread of its own, because `identify` may block the event loop."""
         ended = threading.Event()
         threading.Thread(target=self.report_until, args=[ended], name="sequential_inbox", daemon=True).start()
         self.consumer._stall_checks.add(self.is_stalled)
