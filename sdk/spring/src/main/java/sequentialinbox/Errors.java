@@ -20,6 +20,7 @@ final class Errors {
     static final String READ_ONLY = "25006";
     static final String DISK_FULL = "53100";
 
+    private static final int MOST_FRAMES = 50;
     private static final Set<String> OPTIMISTIC_LOCKS = Set.of(
         "jakarta.persistence.OptimisticLockException",
         "org.hibernate.StaleStateException",
@@ -121,6 +122,16 @@ final class Errors {
     static String describe(Throwable error) {
         var classes = chain(error).stream().map(it -> it.getClass().getSimpleName()).collect(Collectors.joining(" < "));
         return classes + sqlstate(error).map(it -> ", SQLSTATE " + it).orElse("");
+    }
+
+    /** For the log: the stack traces of the error and its causes, without their texts, which can quote the payload. */
+    static String frames(Throwable error) {
+        var text = new StringBuilder();
+        for (var cause : chain(error)) {
+            text.append('\n').append(cause.getClass().getName());
+            Stream.of(cause.getStackTrace()).limit(MOST_FRAMES).forEach(it -> text.append("\n\tat ").append(it));
+        }
+        return text.toString();
     }
 
     /** For the inbox. The causes come first, because its history of errors keeps only the start of each. */

@@ -60,6 +60,8 @@ final class HandlerTransaction implements TransactionSynchronization {
     private final List<Span> spans;
     private final boolean mayWait;
     private volatile Calls.Taken taken = new Calls.Taken(List.of(), null, null);
+    /** Whether the handlers run in one of the starter's threads, and not in that of the application's call. */
+    private boolean isInOurThread;
     private Commit commit;
     private Throwable error;
     private int culprit = NOBODY;
@@ -102,7 +104,9 @@ final class HandlerTransaction implements TransactionSynchronization {
     Result run(Owner owner) {
         if (owner != null) owner.onStart(this);
         var canBeCancelled = owner != null && calls.options().shutdownTimeout() != null;
-        if (calls.policy().timeout() == null && !canBeCancelled) return transact();
+        var isWatched = calls.policy().timeout() != null || canBeCancelled;
+        isInOurThread = isWatched || owner != null;
+        if (!isWatched) return transact();
         Threads.POOL.execute(() -> report(transact()));
         return watch(calls.policy().timeout(), owner);
     }
@@ -208,6 +212,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             handler.handle(deliveries.get(index).copyOfMessage());
         } finally {
             session.closeIfInCopy();
+            clearInterrupt();
         }
         if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
         transaction.flush();
@@ -219,6 +224,15 @@ final class HandlerTransaction implements TransactionSynchronization {
         if (commit.hasWork()) throw new Unfit("leaves work for the commit, such as a callback or an optimistic lock");
         if (Time.since(startedAt) >= SLOW_MILLIS) throw new Unfit("takes " + SLOW_MILLIS + " ms or more");
         commit.clearEntities();
+    }
+
+    /**
+     * A handler that catches an InterruptedException usually sets its thread's interrupt flag again. In a worker or a
+     * listener, the flag would fail the next handlers, and every call to the broker. Neither needs it to stop. In any other
+     * thread it stays, because the application may be cancelling its call.
+     */
+    private void clearInterrupt() {
+        if (Thread.currentThread().isInterrupted() && (isInOurThread || Listeners.isListener())) Thread.interrupted();
     }
 
     /** Another transaction would not see the batch's writes, and would commit its own again when the handler is repeated. */

@@ -22,6 +22,7 @@ import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.Assert;
+import org.springframework.util.StringUtils;
 
 // Comments cite rules such as W28. All clients follow these, and the repository lists them in tests/conformance/clients.md.
 
@@ -66,16 +67,18 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         /**
          * For a record whose id, context, type or position is elsewhere, such as in its payload. The identifier gets what
          * {@link #ordered} returns. If it throws {@link Permanent}, or an error that {@link #parse} takes for bad content,
-         * the message becomes a dead letter. After any other error, this throws, and the record must be repeated.
+         * or if it returns no id, the message becomes a dead letter with the header {@code identity_error}. After any
+         * other error, this throws, and the record must be repeated.
          */
         public static Message of(ConsumerRecord<byte[], byte[]> record, Identifier identifier) {
             Objects.requireNonNull(identifier, "identifier");
             var m = ordered(record);
             try {
                 var it = identifier.identify(m);
-                return new Message(it.id(), it.context(), m.payload, it.type(), it.position(), m.key, m.headers);
+                var headers = StringUtils.hasLength(it.id()) ? m.headers : Unidentified.withoutId(m.headers);
+                return new Message(it.id(), it.context(), m.payload, it.type(), it.position(), m.key, headers);
             } catch (Exception | StackOverflowError error) {
-                var headers = KafkaRecords.withIdentityError(m.headers, error);
+                var headers = Unidentified.withError(m.headers, identifier, error);
                 return new Message(null, null, m.payload, null, null, m.key, headers); // without an id, it is a dead letter
             }
         }
@@ -255,12 +258,15 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     }
 
     private Delivery deliveryOf(Message message) {
+        if (!StringUtils.hasLength(message.id())) Unidentified.warnOfMissingId(message.headers());
         return Delivery.of(message, telemetry.headersToStore(message));
     }
 
-    private <T> T inOwnTransaction(Delivery delivery, Supplier<T> call) {
-        caller.checkNotBlocking();
-        return listeners.withoutSkipping(delivery.message().id(), call);
+    private <T> T inOwnTransaction(List<Delivery> deliveries, Supplier<T> call) {
+        return Unstored.track(deliveries.size(), () -> {
+            caller.checkNotBlocking();
+            return listeners.withoutSkipping(deliveries.get(0).message().id(), call);
+        });
     }
 
     /**
@@ -318,7 +324,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
         public Outcome process(Message message) {
             var delivery = deliveryOf(message);
-            var outcome = inOwnTransaction(delivery, () -> processor.process(delivery, null));
+            var outcome = inOwnTransaction(List.of(delivery), () -> processor.process(delivery, null));
             tellWorkers(List.of(outcome));
             return outcome;
         }
@@ -330,7 +336,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         public List<Outcome> processBatch(List<Message> messages) {
             var deliveries = messages.stream().map(Inbox.this::deliveryOf).toList();
             if (deliveries.isEmpty()) return List.of();
-            var outcomes = inOwnTransaction(deliveries.get(0), () -> new Batches(processor, size, null).processAll(deliveries));
+            var outcomes = inOwnTransaction(deliveries, () -> new Batches(processor, size, null).processAll(deliveries));
             tellWorkers(outcomes);
             return outcomes;
         }
@@ -344,7 +350,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         /** Stores the message for {@link #work}. Acknowledge it if this returns. */
         public void put(Message message) {
             var delivery = deliveryOf(message);
-            inOwnTransaction(delivery, () -> {
+            inOwnTransaction(List.of(delivery), () -> {
                 processor.put(delivery);
                 return null;
             });
@@ -357,7 +363,13 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
          */
         public void putInTransaction(Message message) {
             var delivery = deliveryOf(message);
-            caller.join(() -> processor.calls().putInTransaction(delivery), this::wakeWorkers);
+            try {
+                caller.join(() -> processor.calls().putInTransaction(delivery), this::wakeWorkers);
+            } catch (RuntimeException error) {
+                // No repeat can store an invalid message, so a listener's errorHandler may drop it.
+                if (Errors.sqlstate(error).filter(it -> it.startsWith("22")).isPresent()) throw error;
+                throw Unstored.note(error, Advice.about(error));
+            }
         }
 
         private void wakeWorkers() {

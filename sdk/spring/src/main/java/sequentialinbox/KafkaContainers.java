@@ -1,15 +1,26 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.lang.reflect.Method;
 import java.util.List;
+import java.util.concurrent.CompletionStage;
+import java.util.concurrent.Future;
 import java.util.stream.Stream;
+import org.springframework.beans.DirectFieldAccessor;
+import org.springframework.core.KotlinDetector;
+import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.config.KafkaListenerEndpoint;
 import org.springframework.kafka.config.MethodKafkaListenerEndpoint;
 import org.springframework.kafka.config.MultiMethodKafkaListenerEndpoint;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.ContainerProperties.AckMode;
+import org.springframework.kafka.listener.KafkaListenerErrorHandler;
+import org.springframework.kafka.listener.ManualAckListenerErrorHandler;
+import org.springframework.kafka.listener.adapter.AdapterUtils;
 import org.springframework.kafka.support.Acknowledgment;
+import org.springframework.scheduling.annotation.Async;
 
 /** Makes containers that repeat a record until its listener returns, whatever else the application has configured. */
 final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Object, Object> {
@@ -27,8 +38,37 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
         if (settings.prefersBatches() && takes(endpoint, Iterable.class) && endpoint.getBatchListener() == null) {
             ((MethodKafkaListenerEndpoint<?, ?>) endpoint).setBatchListener(true);
         }
+        if (endpoint instanceof MethodKafkaListenerEndpoint<?, ?> annotated) limitErrorHandler(annotated);
+        methods(endpoint).stream().filter(KafkaContainers::isAsynchronous).forEach(it -> log.warn(
+            "the listener {}.{} is asynchronous, so an outage can lose its records: let it call the inbox in its own thread,"
+                + " and return void", it.getDeclaringClass().getName(), it.getName()));
         var properties = super.createContainerInstance(endpoint).getContainerProperties();
         return new KafkaContainer(getConsumerFactory(), properties, started);
+    }
+
+    /**
+     * The {@code errorHandler} of a {@code @KafkaListener} runs before the container's error handler, and Spring
+     * acknowledges the records if it returns. It therefore gets only the listener's own errors.
+     */
+    private static void limitErrorHandler(MethodKafkaListenerEndpoint<?, ?> endpoint) {
+        var field = new DirectFieldAccessor(endpoint).getPropertyValue("errorHandler"); // it has no getter
+        if (!(field instanceof KafkaListenerErrorHandler theirs)) return;
+        ManualAckListenerErrorHandler limited = (message, error, consumer, acknowledgment) -> {
+            if (Unstored.mustRepeat(error)) throw error;
+            return theirs.handleError(message, error, consumer, acknowledgment);
+        };
+        endpoint.setErrorHandler(limited);
+    }
+
+    /**
+     * Spring acknowledges the record of such a listener even if its work fails. It is not refused, because services with
+     * one work for as long as their database does.
+     */
+    private static boolean isAsynchronous(Method listener) {
+        var result = listener.getReturnType();
+        return Future.class.isAssignableFrom(result) || CompletionStage.class.isAssignableFrom(result)
+            || AdapterUtils.isAsyncReply(result) || KotlinDetector.isSuspendingFunction(listener)
+            || AnnotatedElementUtils.hasAnnotation(listener, Async.class);
     }
 
     /** The listener's signature decides who acknowledges. With the other mode, no offset would ever be committed. */

@@ -48,17 +48,33 @@ final class KafkaInterceptors implements RecordInterceptor<Object, Object>, Batc
     @Override
     public ConsumerRecord<Object, Object> intercept(
             ConsumerRecord<Object, Object> record, Consumer<Object, Object> consumer) {
+        Unstored.begin(1);
         return record;
     }
 
     @Override
     public ConsumerRecords<Object, Object> intercept(
             ConsumerRecords<Object, Object> records, Consumer<Object, Object> consumer) {
+        Unstored.begin(records.count());
         return records;
+    }
+
+    /** If the listener has left its thread interrupted, the pause before the repeat would end at once. */
+    @Override
+    public void failure(ConsumerRecord<Object, Object> record, Exception error, Consumer<Object, Object> consumer) {
+        Thread.interrupted();
+    }
+
+    @Override
+    public void failure(ConsumerRecords<Object, Object> records, Exception error, Consumer<Object, Object> consumer) {
+        Thread.interrupted();
     }
 
     @Override
     public void clearThreadState(Consumer<?, ?> consumer) {
         Listeners.setRepeated(false);
+        Unstored.end();
+        // An interrupt does not stop a container. Each further poll would fail at once, and set the flag again.
+        Thread.interrupted();
     }
 }

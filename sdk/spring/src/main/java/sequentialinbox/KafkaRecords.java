@@ -26,18 +26,6 @@ final class KafkaRecords {
         return new Fields(headers.get(idHeader), context, bytes(record.value()), key, Headers.write(headers));
     }
 
-    /** Adds an identifier's error to the headers: its classes, as its text may vary. Throws unless it is permanent. */
-    static String withIdentityError(String recordHeaders, Throwable error) {
-        var headers = Headers.read(recordHeaders);
-        if (!Payloads.isPermanent(error)) {
-            var reason = "cannot identify the record " + headers.get("kafka_record");
-            if (Listeners.wouldKafkaSkip()) throw new Listeners.Stop(reason, error);
-            throw new IllegalStateException(reason, error);
-        }
-        headers.put("identity_error", Errors.describe(error));
-        return Headers.write(headers);
-    }
-
     /** Spring's default factory delivers strings, whatever the listener's signature says. */
     private static byte[] bytes(Object field) {
         if (field == null || field instanceof byte[]) return (byte[]) field;

@@ -37,6 +37,11 @@ final class Listeners {
         return isKafkaListener() && !IS_REPEATED.get();
     }
 
+    /** Whether this thread belongs to a listener container of Spring Kafka or Spring AMQP. */
+    static boolean isListener() {
+        return isKafkaListener() || isRabbitListener();
+    }
+
     void setStopping(boolean isStopping) {
         this.isStopping = isStopping;
     }
@@ -63,7 +68,7 @@ final class Listeners {
                         // message after any exception, and an Error ends the JVM. Closing the channel requeues it.
                         throw error;
                     }
-                    log.warn("{}, and its listener waits", reason);
+                    log.warn("{}, and its listener waits{}", reason, Advice.about(error));
                     isInterrupted |= !Time.sleep(PAUSE_MILLIS);
                 }
             }

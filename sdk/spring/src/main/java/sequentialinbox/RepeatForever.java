@@ -5,7 +5,9 @@ import static sequentialinbox.Log.log;
 import java.util.Map;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
+import org.apache.kafka.clients.consumer.OffsetOutOfRangeException;
 import org.springframework.kafka.KafkaException;
+import org.springframework.kafka.listener.CommonContainerStoppingErrorHandler;
 import org.springframework.kafka.listener.DefaultErrorHandler;
 import org.springframework.kafka.listener.ListenerUtils;
 import org.springframework.kafka.listener.MessageListenerContainer;
@@ -19,7 +21,7 @@ final class RepeatForever extends DefaultErrorHandler {
         super(new FixedBackOff(PAUSE_MILLIS, FixedBackOff.UNLIMITED_ATTEMPTS));
         setClassifications(Map.of(), true);
         setRetryListeners((record, error, attempt) -> log.warn("{}-{}@{} will be repeated after attempt {}: {}",
-            record.topic(), record.partition(), record.offset(), attempt, Errors.describe(error)));
+            record.topic(), record.partition(), record.offset(), attempt, describe(error)));
     }
 
     /**
@@ -34,14 +36,39 @@ final class RepeatForever extends DefaultErrorHandler {
             var ofPartition = records.records(partition);
             if (ofPartition.isEmpty() || !consumer.assignment().contains(partition)) continue;
             consumer.seek(partition, ofPartition.get(0).offset());
-            log.warn("{} will be repeated from offset {}: {}", partition, ofPartition.get(0).offset(), Errors.describe(error));
+            log.warn("{} will be repeated from offset {}: {}", partition, ofPartition.get(0).offset(), describe(error));
         }
+        pause(container);
+        // If this returned, the container would commit their offsets.
+        throw new KafkaException("the records will be repeated", KafkaException.Level.DEBUG, null);
+    }
+
+    /**
+     * Gets the errors of polls and commits. Spring logs each, and polls again at once, so one that lasts would flood the
+     * log. An offset that is out of range lasts until an operator resets it, so it stops the container.
+     */
+    @Override
+    public void handleOtherException(
+            Exception error, Consumer<?, ?> consumer, MessageListenerContainer container, boolean isBatch) {
+        if (error instanceof OffsetOutOfRangeException outOfRange) {
+            log.error("the listener stops, because Kafka no longer has the offsets {}, and auto-offset-reset is none:"
+                + " reset the group's offsets, and start it again", outOfRange.offsetOutOfRangePartitions());
+            new CommonContainerStoppingErrorHandler().handleOtherException(error, consumer, container, isBatch);
+        } else {
+            pause(container);
+            super.handleOtherException(error, consumer, container, isBatch);
+        }
+    }
+
+    private static String describe(Exception error) {
+        return Errors.describe(error) + Unstored.advice(error);
+    }
+
+    private static void pause(MessageListenerContainer container) {
         try {
             ListenerUtils.stoppableSleep(container, PAUSE_MILLIS);
         } catch (InterruptedException interrupted) {
             Thread.currentThread().interrupt();
         }
-        // If this returned, the container would commit their offsets.
-        throw new KafkaException("the records will be repeated", KafkaException.Level.DEBUG, null);
     }
 }

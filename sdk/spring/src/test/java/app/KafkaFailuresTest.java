@@ -1,12 +1,17 @@
 package app;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.stream.Stream;
 import org.apache.kafka.clients.consumer.NoOffsetForPartitionException;
+import org.apache.kafka.clients.consumer.OffsetOutOfRangeException;
+import org.apache.kafka.common.KafkaException;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.FencedInstanceIdException;
 import org.apache.kafka.common.errors.GroupAuthorizationException;
 import org.apache.kafka.common.errors.RebalanceInProgressException;
@@ -21,6 +26,7 @@ import org.junit.jupiter.params.provider.MethodSource;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.MessageListener;
+import sequentialinbox.Inbox.Message;
 
 /** After an error, a listener either reads on without a gap, or the health indicator is down. */
 class KafkaFailuresTest extends WithApplication {
@@ -88,8 +94,51 @@ class KafkaFailuresTest extends WithApplication {
         assertReads(0L, 1L, 2L);
     }
 
+    /** Otherwise an error that lasts would be logged hundreds of times a second. */
+    @Test
+    void itPausesAfterAFailedPoll() throws InterruptedException {
+        kafka.failPolls(TOPIC, new KafkaException("a corrupt record"));
+        kafka.send(TOPIC, "a");
+        var startedAt = System.nanoTime();
+        container.start();
+        assertReads(0L);
+        assertTrue(Duration.ofNanos(System.nanoTime() - startedAt).toMillis() >= 990);
+    }
+
+    @Test
+    void aHandlersInterruptFlagReachesNeitherTheNextHandlerNorKafka() throws InterruptedException {
+        var consumer = inbox.consumer("interrupting", message -> {
+            book(message.id() + " " + Thread.currentThread().isInterrupted());
+            Thread.currentThread().interrupt();
+        });
+        listen(record -> {
+            consumer.process(Message.unordered(record));
+            offsets.add(record.offset());
+        });
+        kafka.send(TOPIC, "a", "b");
+        container.start();
+        await(() -> offsets.size() == 2);
+        assertEquals(List.of("a false", "b false"), takeLedger());
+        kafka.send(TOPIC, "c");
+        assertReads(0L, 1L, 2L);
+    }
+
+    @Test
+    void itReadsOnAfterTheListenerHasSetItsInterruptFlag() throws InterruptedException {
+        listen(record -> {
+            offsets.add(record.offset());
+            Thread.currentThread().interrupt();
+        });
+        kafka.send(TOPIC, "a");
+        container.start();
+        kafka.awaitCommit(TOPIC, 1);
+        kafka.send(TOPIC, "b");
+        assertReads(0L, 1L);
+    }
+
     static Stream<RuntimeException> fatalErrors() {
-        return Stream.of(new FencedInstanceIdException("a twin"), new NoOffsetForPartitionException(List.of()));
+        return Stream.of(new FencedInstanceIdException("a twin"), new NoOffsetForPartitionException(List.of()),
+            new OffsetOutOfRangeException(Map.of(new TopicPartition(TOPIC, 0), 0L)));
     }
 
     @ParameterizedTest
@@ -98,7 +147,7 @@ class KafkaFailuresTest extends WithApplication {
         kafka.failPolls(TOPIC, error);
         kafka.send(TOPIC, "a");
         container.start();
-        await(() -> !container.isRunning());
+        await(() -> !container.isRunning() || !offsets.isEmpty());
         assertEquals(DOWN, health());
         container.start();
         assertReads(0L);

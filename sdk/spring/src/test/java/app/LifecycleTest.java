@@ -7,6 +7,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.Semaphore;
 import org.junit.jupiter.api.Test;
 import sequentialinbox.Inbox;
@@ -96,5 +97,21 @@ class LifecycleTest extends WithApplication {
         consumer.put(message("a"));
         consumer.drain();
         assertEquals(List.of("a"), takeLedger());
+    }
+
+    /** Two idle workers poll both messages, and one of them gets both, because they belong to one context. */
+    @Test
+    void aHandlersInterruptFlagIsClearedInAWorkerButLeftToACaller() throws InterruptedException {
+        jdbc.execute("SELECT mail.inbox_declare_sequence('interrupting', ordering => 'arrival')");
+        var flags = new LinkedBlockingQueue<Boolean>();
+        var consumer = inbox.consumer("interrupting", message -> {
+            flags.add(Thread.currentThread().isInterrupted());
+            Thread.currentThread().interrupt();
+        });
+        for (var id : List.of("a", "b")) consumer.put(new Inbox.Message(id, "order", null));
+        consumer.work(2);
+        assertEquals(List.of(false, false), List.of(flags.take(), flags.take()));
+        consumer.process(new Inbox.Message("c", "another order", null));
+        assertTrue(Thread.interrupted());
     }
 }

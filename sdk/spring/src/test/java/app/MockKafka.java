@@ -19,6 +19,7 @@ import org.apache.kafka.clients.consumer.MockConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.OffsetResetStrategy;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.errors.InterruptException;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.kafka.config.AbstractKafkaListenerContainerFactory;
 import org.springframework.kafka.core.ConsumerFactory;
@@ -106,6 +107,8 @@ class MockKafka implements BeanPostProcessor {
 
         @Override
         public synchronized ConsumerRecords<Object, Object> poll(Duration timeout) {
+            // Like the real consumer's, this exception sets the interrupt flag again.
+            if (Thread.interrupted()) throw new InterruptException(new InterruptedException());
             for (var partition : assignment()) throwNext(errorsOfPolls.get(partition.topic()));
             for (var partition : assignment()) read(partition.topic(), position(partition)).forEach(this::addRecord);
             var records = super.poll(timeout);

@@ -23,6 +23,7 @@ import org.springframework.amqp.core.Message;
 import org.springframework.amqp.rabbit.annotation.RabbitListener;
 import org.springframework.amqp.rabbit.config.ContainerCustomizer;
 import org.springframework.amqp.rabbit.connection.CachingConnectionFactory;
+import org.springframework.amqp.rabbit.listener.RabbitListenerEndpointRegistry;
 import org.springframework.amqp.rabbit.listener.SimpleMessageListenerContainer;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.context.annotation.Bean;
@@ -100,10 +101,14 @@ class RabbitTest extends WithApplication {
 
     static class Listener {
         final CountDownLatch returned = new CountDownLatch(1);
+        volatile boolean setsInterruptFlag;
         private final Inbox.Consumer consumer;
 
         Listener(Inbox inbox, JdbcTemplate jdbc) {
-            consumer = inbox.consumer("orders", message -> jdbc.update("INSERT INTO ledger (id) VALUES (?)", message.id()));
+            consumer = inbox.consumer("orders", message -> {
+                jdbc.update("INSERT INTO ledger (id) VALUES (?)", message.id());
+                if (setsInterruptFlag) Thread.currentThread().interrupt();
+            });
         }
 
         @RabbitListener(queues = "orders")
@@ -131,6 +136,17 @@ class RabbitTest extends WithApplication {
         await(() -> broker.answers.size() == 3);
         assertEquals(List.of("basicAck1", "basicAck2", "basicAck3"), broker.answers);
         assertEquals(List.of("m1", "m2", "m3"), takeLedger());
+    }
+
+    /** An interrupt stops the container for good. */
+    @Test
+    void aHandlersInterruptFlagDoesNotReachTheContainer() throws Exception {
+        var broker = app.getBean(Connections.class).broker;
+        var containers = app.getBean(RabbitListenerEndpointRegistry.class).getListenerContainers();
+        app.getBean(Listener.class).setsInterruptFlag = true;
+        for (int tag = 5; tag <= 6; tag++) broker.deliver(tag);
+        await(() -> broker.answers.size() == 2 || !containers.iterator().next().isRunning());
+        assertEquals(List.of("basicAck5", "basicAck6"), broker.answers);
     }
 
     /** The container interrupts the listener before it closes the channel. */
