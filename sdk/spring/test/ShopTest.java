@@ -1,11 +1,14 @@
 package shop;
 
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertNotEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import app.FailoverSource;
 import com.zaxxer.hikari.HikariDataSource;
 import java.net.SocketTimeoutException;
+import java.sql.Connection;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -26,6 +29,21 @@ class ShopTest {
             source.silenceNextConnection();
             assertInstanceOf(SocketTimeoutException.class, assertThrows(DataAccessException.class, shop::keepHouse).getRootCause());
             shop.keepHouse();
+        }
+    }
+
+    /** Many applications with JPA set spring.datasource.hikari.auto-commit=false. */
+    @Test
+    void housekeepingRunsOnAPoolWithoutAutocommit(@Autowired HikariDataSource usual, @Autowired JdbcTemplate jdbc) {
+        var lastRun = "SELECT last_housekeeping_at::text FROM inbox.inbox_settings";
+        var before = jdbc.queryForObject(lastRun, String.class);
+        try (var pool = new HikariDataSource()) {
+            pool.setDataSource(new DriverManagerDataSource(usual.getJdbcUrl(), usual.getUsername(), usual.getPassword()));
+            pool.setAutoCommit(false);
+            pool.setMaximumPoolSize(1);
+            new Shop(new JdbcTemplate(pool)).keepHouse();
+            assertNotEquals(before, jdbc.queryForObject(lastRun, String.class));
+            assertFalse(new JdbcTemplate(pool).execute(Connection::getAutoCommit));
         }
     }
 }

@@ -26,6 +26,7 @@ public class Shop {
         jdbc.execute((Connection connection) -> {
             // The call works for about 50 seconds at most. Without a timeout, it could hang for ever after a failover.
             connection.setNetworkTimeout(Runnable::run, 120_000);
+            connection.setAutoCommit(true); // the procedure commits by itself, which it cannot do inside a transaction
             try (var statement = connection.createStatement()) {
                 return statement.execute("CALL inbox.inbox_run_housekeeping()");
             }
