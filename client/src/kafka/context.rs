@@ -21,6 +21,8 @@ pub(super) struct Logging<C> {
     consumer: String,
     /// Whether the application gets rdkafka's own warnings, which ours would then double.
     is_rdkafka_heard: bool,
+    /// The least severe level that the application's context gets.
+    inner_level: Level,
 }
 
 pub(super) fn connect<C: ConsumerContext + 'static>(
@@ -30,14 +32,24 @@ pub(super) fn connect<C: ConsumerContext + 'static>(
 ) -> KafkaResult<Client<C>> {
     // rdkafka chooses this level if nobody listens. It would hide the warning about skipped records.
     let is_unheard = |config: &ClientConfig| matches!(config.log_level, Level::Error);
-    if is_unheard(&config) {
-        config.set_log_level(Level::Warning);
+    let inner_level = match is_unheard(&config) {
+        true => Level::Warning,
+        false => config.log_level,
+    };
+    if !is_at_least(Level::Info, config.log_level) {
+        config.set_log_level(Level::Info);
     }
     config.create_with_context(Logging {
         inner,
         consumer: consumer.to_owned(),
         is_rdkafka_heard: !is_unheard(&ClientConfig::new()),
+        inner_level,
     })
+}
+
+/// Compares severities. As in syslog, the more severe level has the lower number.
+fn is_at_least(level: Level, threshold: Level) -> bool {
+    level as i32 <= threshold as i32
 }
 
 impl<C: ClientContext> ClientContext for Logging<C> {
@@ -46,6 +58,13 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     fn log(&self, level: Level, facility: &str, text: &str) {
         let consumer = &*self.consumer;
         match level {
+            // A broker closes the connection of a client that lacks TLS or a login. librdkafka does not count that as
+            // an error, and its next one only says that all brokers are down.
+            Level::Warning | Level::Info if facility == "FAIL" => warn!(
+                consumer,
+                reason = text,
+                "Kafka has closed a connection: if that goes on, check security.protocol, the login and the certificates"
+            ),
             _ if self.is_rdkafka_heard => {}
             _ if facility == "FAIL" => {} // `error` gets the same text
             Level::Notice | Level::Info | Level::Debug => {
@@ -53,7 +72,9 @@ impl<C: ClientContext> ClientContext for Logging<C> {
             }
             _ => warn!(target: "librdkafka", consumer, facility, "{text}"),
         }
-        self.inner.log(level, facility, text);
+        if is_at_least(level, self.inner_level) {
+            self.inner.log(level, facility, text);
+        }
     }
 
     /// The loop gets the same error, but not the reason, which names the address or the topic.

@@ -47,7 +47,7 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
             config.set(name, value);
         }
     }
-    let parsed = config.create_native_config()?;
+    let parsed = config.create_native_config().map_err(without_value)?;
     for (name, value, reason) in REFUSED {
         if parsed.get(name)?.trim_end_matches('\0') == value {
             return Err(Error::Refused { name, reason });
@@ -59,4 +59,13 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
         return Err(KafkaError::ClientCreation(reason.into()).into());
     }
     Ok(config)
+}
+
+/// rdkafka quotes the value of each setting that it refuses. Under a wrong name, such as Java's `sasl.jaas.config`, that
+/// can be a password. librdkafka's own description quotes only numbers and choices from a fixed list.
+fn without_value(mut error: KafkaError) -> KafkaError {
+    if let KafkaError::ClientConfig(.., value) = &mut error {
+        *value = "(its value is not shown)".to_owned();
+    }
+    error
 }

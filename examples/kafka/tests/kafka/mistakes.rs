@@ -1,5 +1,7 @@
 //! Wrong settings, and a missing topic or declaration: the call refuses to start, or its log leads to the cause.
 
+use std::{io::Read, net::TcpListener, thread};
+
 use serde_json::json;
 use tokio::net::TcpSocket;
 
@@ -34,6 +36,11 @@ fn follow(language: Language) {
     let brokers = world.settings.brokers.clone();
     refuses_to_start_without_brokers(world, language);
     names_a_wrong_address(world);
+    // sdk/node has these two tests for Node's library.
+    if language != Language::Node {
+        keeps_a_password_out_of_the_log(world);
+        says_what_to_check_if_the_broker_hangs_up(world);
+    }
 
     let mut options = language.hasty_options();
     if language == Language::Node {
@@ -63,6 +70,32 @@ fn names_a_wrong_address(world: &mut World) {
     world.start_instance();
     world.wait_for_log(&address, 1);
     world.instances.clear();
+}
+
+fn keeps_a_password_out_of_the_log(world: &mut World) {
+    for name in ["sasl.jaas.config", "sasl.passwort"] {
+        world.settings.options = Some(json!({name: "password=\"hunter2\""}));
+        let log = world.log_of_failed_run();
+        assert!(log.contains(name) && !log.contains("hunter2"), "{log}");
+    }
+    world.settings.options = None;
+}
+
+/// The server reads a request and closes the connection, as a broker does that expects TLS.
+fn says_what_to_check_if_the_broker_hangs_up(world: &mut World) {
+    let server = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let address = server.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        for mut connection in server.incoming().flatten() {
+            _ = connection.read(&mut [0; 1024]);
+        }
+    });
+    world.settings.brokers.clone_from(&address);
+    world.start_instance();
+    world.wait_for_log(&address, 1);
+    world.wait_for_log("security.protocol", 1);
+    world.instances.clear();
+    world.settings.brokers.clear();
 }
 
 /// Node reads no topic meanwhile, as `docs/brokers.md` says.
