@@ -117,8 +117,8 @@ impl Error {
             .is_some_and(|error| chain(error).any(|it| it.is::<Silent>()))
     }
 
-    pub(crate) fn has_no_turn(&self) -> bool {
-        matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<NoTurn>())
+    pub(crate) fn is_behind_trial(&self) -> bool {
+        matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<BehindTrial>())
     }
 
     /// Returns whether the pool has handed out a connection inside a transaction, or a test's pool one outside.
@@ -138,7 +138,7 @@ impl Error {
     /// Returns whether the inbox's own last call has failed for a reason that says nothing about a message.
     pub(crate) fn is_outage(&self) -> bool {
         self.needs_new_connection()
-            || self.has_no_turn()
+            || self.is_behind_trial()
             || self.has_wrong_nesting()
             || self.of_inbox().is_some_and(Self::lacks_resources)
     }
@@ -151,7 +151,7 @@ impl Error {
     /// Returns whether the inbox cannot be told anything on this connection.
     pub(crate) fn needs_new_connection(&self) -> bool {
         match self.of_inbox() {
-            _ if self.has_no_turn() || self.has_wrong_nesting() => false,
+            _ if self.is_behind_trial() || self.has_wrong_nesting() => false,
             Some(Self::Database(source)) => !keeps_session(source) || self.needs_new_session(),
             Some(Self::CommitUnknown(_)) => true,
             _ => false,
@@ -197,7 +197,7 @@ struct Silent;
 
 #[derive(Debug, thiserror::Error)]
 #[error("an earlier COMMIT is still waiting, probably for the synchronous standby")]
-pub(crate) struct NoTurn;
+pub(crate) struct BehindTrial;
 
 #[derive(Debug, thiserror::Error)]
 #[error(

@@ -25,13 +25,13 @@ pub(crate) trait AnyHandler<'m, D: Driver>: Sync {
 }
 
 /// Calls the user's handler, and registers each call while it runs.
-pub(crate) struct Caller<'r, 'm, D: Driver> {
+pub(crate) struct Invoker<'r, 'm, D: Driver> {
     pub(crate) function: &'r dyn AnyHandler<'m, D>,
     /// Start times of running handlers, for the workers' liveness check. `None` in the broker's loop.
     pub(crate) start_times: Option<&'r StartTimes>,
 }
 
-impl<'m, D: Driver> Caller<'_, 'm, D> {
+impl<'m, D: Driver> Invoker<'_, 'm, D> {
     pub(super) async fn call(
         &self,
         policy: &Policy,

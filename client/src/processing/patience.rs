@@ -9,11 +9,11 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::{
     deadline::{DEADLINE, timeout, within},
-    error::{Error, NoTurn},
+    error::{BehindTrial, Error},
 };
 
-/// A longer wait for a turn could cost a transaction its lease or its session, and so an attempt.
-const TURN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a transaction waits for the trial. A longer wait could cost a transaction its lease or its session, and so an attempt.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The deadline of one kind of statement. It doubles with each miss in a row.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ impl Patience {
 }
 
 /// The COMMITs of one pool. While the synchronous standby is away, each that is given up leaves a waiting
-/// session behind, so after a miss only one at a time is tried.
+/// session behind, so after a miss only one at a time is tried: the *trial*.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
     patience: Patience,
@@ -50,14 +50,15 @@ pub(crate) struct Commits {
 }
 
 impl Commits {
-    pub(crate) async fn turn(&self) -> Result<Option<MutexGuard<'_, ()>>, Error> {
+    /// Returns at once unless a COMMIT has missed its deadline. Otherwise it waits for the right to be the trial.
+    pub(crate) async fn admit(&self) -> Result<Option<MutexGuard<'_, ()>>, Error> {
         let has_missed = || self.patience.misses.load(Relaxed) > 0;
         if !has_missed() {
             return Ok(None);
         }
-        let turn = timeout(TURN_TIMEOUT, self.trial.lock()).await;
-        let turn = turn.map_err(|_| Error::database(NoTurn))?;
-        Ok(has_missed().then_some(turn))
+        let trial = timeout(TRIAL_TIMEOUT, self.trial.lock()).await;
+        let trial = trial.map_err(|_| Error::database(BehindTrial))?;
+        Ok(has_missed().then_some(trial))
     }
 
     pub(crate) async fn run(
@@ -65,7 +66,7 @@ impl Commits {
         lease: Duration,
         commit: impl Future<Output = Result<(), Error>>,
     ) -> Result<(), Error> {
-        let _turn = self.turn().await?;
+        let _trial = self.admit().await?;
         match self.patience.within(lease, commit).await {
             Err(error) if error.is_silent() => Err(Error::at_commit(error)),
             result => result,

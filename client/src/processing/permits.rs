@@ -1,14 +1,39 @@
-//! Shares a pool among the tasks and workers of its consumers, and keeps one connection free (W42). Without that
+//! Shares a pool among the calls and workers of its consumers, and keeps one connection free (W42). Without that
 //! connection, handlers that also use the pool would all wait for each other.
+//!
+//! Each transaction needs a *permit*. A call of `process` or `process_batch` waits for its permit in a fair queue, and
+//! never fails because that takes long: the holders may only be slow. The wait ends early in two cases:
+//!
+//! | no call has succeeded for | and | the waiting call |
+//! |---|---|---|
+//! | 10 seconds plus the holders' longest lease | no call of its own consumer holds a permit | goes on without one |
+//! | 10 seconds | a holder has met an outage meanwhile | fails too |
+//!
+//! In the first case, the holders' handlers may be waiting for this very call. Only one call at a time goes on without
+//! a permit, because the pool has only one free connection. In the second case, each waiting call would otherwise wait
+//! for the timeouts of all those before it.
 
-use std::sync::{
-    Arc, Mutex, OnceLock,
-    atomic::{AtomicBool, Ordering::SeqCst},
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
 };
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use futures_util::future::{Either, select};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{self, Instant},
+};
+use tracing::warn;
 
-use super::turns::Progress;
+use super::policy::Policy;
+use crate::{deadline::DEADLINE, error::Error, lock::lock};
+
+/// How often a waiting call looks at a pool on which nothing has succeeded for 10 seconds.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
     /// The pools of which this task, or one that waits for it, holds a permit.
@@ -23,12 +48,38 @@ pub(crate) struct Permits {
     of_workers: Limit,
     /// Whether a holder of these permits has ever asked for those of another pool.
     calls_other_pools: AtomicBool,
-    pub(super) progress: Mutex<Progress>,
+    usage: Mutex<Usage>,
 }
 
 /// The right to hold one of the pool's connections.
 #[derive(Debug, Default)]
 pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
+
+/// Who holds the permits of a pool, and how their transactions have ended.
+#[derive(Debug, Default)]
+struct Usage {
+    /// Includes the call that goes on without a permit.
+    holders: Vec<Holder>,
+    has_call_without_permit: bool,
+    /// The first permit that was given back since that call began. It stays unused until the call ends, so that a
+    /// connection is free again.
+    withheld: Option<Permit>,
+    succeeded_at: Option<Instant>,
+    outage_at: Option<Instant>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Holder {
+    /// The consumer of a call, or `None` for a worker.
+    consumer: Option<Arc<str>>,
+    lease: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the call has got no permit for the pool, because the calls that hold them have met an outage of the database"
+)]
+struct BehindOutage;
 
 impl Permits {
     /// Returns how many permits a pool of this size has.
@@ -42,25 +93,40 @@ impl Permits {
         self.all.set(count);
     }
 
-    /// Never overtakes a caller of [`acquire`](Self::acquire).
-    pub(super) fn try_acquire(&self) -> Option<Permit> {
-        self.all.try_add_to(Permit::default())
-    }
-
-    /// Has no limit, which [`Turns`](super::turns::Turns) adds.
-    pub(super) async fn acquire(&self) -> Permit {
-        self.all.add_to(Permit::default()).await
-    }
-
+    /// Never overtakes anybody who waits for a permit.
     pub(crate) fn try_acquire_for_worker(&self) -> Option<Permit> {
         self.all
             .try_add_to(self.of_workers.try_add_to(Permit::default())?)
     }
 
-    pub(crate) async fn acquire_for_worker(&self) -> Permit {
+    async fn acquire_for_worker(&self) -> Permit {
         self.all
             .add_to(self.of_workers.add_to(Permit::default()).await)
             .await
+    }
+
+    /// Counts a worker as a holder, so that waiting calls allow for its lease.
+    pub(crate) fn use_for_worker(&self, permit: Permit, lease: Duration) -> PermitInUse<'_> {
+        let holder = Holder {
+            consumer: None,
+            lease,
+        };
+        self.register(&mut lock(&self.usage), holder, Some(permit))
+    }
+
+    fn register(
+        &self,
+        usage: &mut Usage,
+        holder: Holder,
+        permit: Option<Permit>,
+    ) -> PermitInUse<'_> {
+        usage.holders.push(holder.clone());
+        usage.has_call_without_permit |= permit.is_none();
+        PermitInUse {
+            permits: self,
+            holder,
+            permit,
+        }
     }
 
     /// Marks a task that holds one of these permits while its handlers run.
@@ -87,6 +153,167 @@ impl Permits {
             !self.calls_other_pools.load(SeqCst)
         };
         self.all.0.get().is_some() && HELD.try_with(admit_handler).unwrap_or(true)
+    }
+}
+
+/// One call of `process` or `process_batch`, which needs a permit for each of its transactions.
+pub(crate) struct Caller {
+    permits: Arc<Permits>,
+    holder: Holder,
+    may_go_without: bool,
+    since: Instant,
+}
+
+impl Caller {
+    pub(crate) fn new(permits: &Arc<Permits>, policy: &Policy) -> Self {
+        Self {
+            permits: Arc::clone(permits),
+            holder: Holder {
+                consumer: Some(policy.name.as_str().into()),
+                lease: policy.lease,
+            },
+            may_go_without: true,
+            since: Instant::now(),
+        }
+    }
+
+    /// A call with tasks of its own never goes on without a permit. It usually comes from a broker's loop, for which
+    /// no handler waits.
+    pub(crate) fn with_tasks(permits: &Arc<Permits>, policy: &Policy) -> Self {
+        Self {
+            may_go_without: false,
+            ..Self::new(permits, policy)
+        }
+    }
+
+    /// Never overtakes anybody who waits for a permit.
+    pub(crate) fn try_acquire(&self) -> Option<PermitInUse<'_>> {
+        let permit = self.permits.all.try_add_to(Permit::default())?;
+        Some(self.register(&mut lock(&self.permits.usage), Some(permit)))
+    }
+
+    /// Waits as the table at the top of this file says.
+    pub(crate) async fn acquire(&self) -> Result<PermitInUse<'_>, Error> {
+        if let Some(permit) = self.try_acquire() {
+            return Ok(permit);
+        }
+        let mut acquiring = pin!(self.permits.all.add_to(Permit::default()));
+        let mut wait = Duration::ZERO;
+        loop {
+            let permit = time::timeout(wait, &mut acquiring).await.ok();
+            let mut usage = lock(&self.permits.usage);
+            if permit.is_some() {
+                return Ok(self.register(&mut usage, permit));
+            }
+            let quiet_since = self.since.max(usage.succeeded_at.unwrap_or(self.since));
+            let Some(overdue) = quiet_since.elapsed().checked_sub(DEADLINE) else {
+                wait = DEADLINE.saturating_sub(quiet_since.elapsed());
+                continue;
+            };
+            if self.goes_without(&usage, overdue) {
+                let in_use = self.register(&mut usage, None);
+                drop(usage);
+                warn!(
+                    consumer = self.holder.consumer.as_deref(),
+                    "a call goes on without a permit for the pool, because no call has succeeded for the lease plus \
+                     10 seconds: if handlers wait for it in another task, let them call it directly"
+                );
+                return Ok(in_use);
+            }
+            if usage.outage_at > Some(quiet_since) {
+                return Err(Error::database(BehindOutage));
+            }
+            wait = CHECK_INTERVAL;
+        }
+    }
+
+    /// A call behind its own consumer is most likely one of a crowd, and would take the free connection from handlers
+    /// that are only slow.
+    fn goes_without(&self, usage: &Usage, overdue: Duration) -> bool {
+        let may_wait_for_us =
+            |it: &Holder| it.consumer != self.holder.consumer && overdue >= it.lease;
+        self.may_go_without
+            && !usage.has_call_without_permit
+            && usage.holders.iter().all(may_wait_for_us)
+    }
+
+    fn register(&self, usage: &mut Usage, permit: Option<Permit>) -> PermitInUse<'_> {
+        self.permits.register(usage, self.holder.clone(), permit)
+    }
+}
+
+/// Counts a call or a worker as a holder, and gives its permit back when it is dropped.
+pub(crate) struct PermitInUse<'p> {
+    permits: &'p Permits,
+    holder: Holder,
+    /// `None` for the call that goes on without one.
+    permit: Option<Permit>,
+}
+
+impl PermitInUse<'_> {
+    /// Notes how a call's transaction has ended. One without a permit says nothing about the queue.
+    pub(crate) fn note(&self, error: Option<&Error>) {
+        let mut usage = lock(&self.permits.usage);
+        match error {
+            _ if self.permit.is_none() => {}
+            None => usage.succeeded_at = Some(Instant::now()),
+            Some(error) if error.is_outage() => usage.outage_at = Some(Instant::now()),
+            Some(_) => {}
+        }
+    }
+}
+
+impl Drop for PermitInUse<'_> {
+    fn drop(&mut self) {
+        let mut usage = lock(&self.permits.usage);
+        if let Some(place) = usage.holders.iter().position(|it| *it == self.holder) {
+            usage.holders.swap_remove(place);
+        }
+        if self.permit.is_none() {
+            (usage.has_call_without_permit, usage.withheld) = (false, None);
+        } else if usage.has_call_without_permit && usage.withheld.is_none() {
+            usage.withheld = self.permit.take();
+        }
+    }
+}
+
+/// The permits that a poll has taken for idle workers, so that no lease runs while a worker waits for the pool.
+#[derive(Default)]
+pub(crate) struct Reserve {
+    permits: Mutex<Vec<Permit>>,
+    filled: Notify,
+}
+
+impl Reserve {
+    pub(crate) fn fill(&self, permits: Vec<Permit>) {
+        *lock(&self.permits) = permits;
+        self.filled.notify_waiters();
+    }
+
+    /// Releases the permits beyond this number.
+    pub(crate) fn keep(&self, count: usize) {
+        lock(&self.permits).truncate(count);
+    }
+
+    /// Returns a reserved permit, or else a free one of the pool.
+    pub(crate) fn try_acquire(&self, pool: &Permits) -> Option<Permit> {
+        lock(&self.permits)
+            .pop()
+            .or_else(|| pool.try_acquire_for_worker())
+    }
+
+    /// Waits for a reserved permit or for one of the pool, whichever comes first.
+    pub(crate) async fn acquire(&self, pool: &Permits) -> Permit {
+        let mut of_pool = pin!(pool.acquire_for_worker());
+        loop {
+            let filled = pin!(self.filled.notified());
+            if let Some(permit) = lock(&self.permits).pop() {
+                return permit;
+            }
+            if let Either::Left((permit, _)) = select(&mut of_pool, filled).await {
+                return permit;
+            }
+        }
     }
 }
 

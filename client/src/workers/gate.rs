@@ -23,7 +23,7 @@ use crate::lock::lock;
 /// Polls read, and a suspect writes. The lock is fair, so all who have waited for one suspect poll
 /// before the next one starts.
 static POLLS: RwLock<()> = RwLock::const_new(());
-static IS_TURN_TAKEN: AtomicBool = AtomicBool::new(false);
+static IS_SLOT_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// Waits until the gate is open. The poll counts as in flight until the result is dropped.
 pub(super) async fn enter() -> RwLockReadGuard<'static, ()> {
@@ -31,12 +31,12 @@ pub(super) async fn enter() -> RwLockReadGuard<'static, ()> {
 }
 
 /// The right to run a suspect.
-pub(super) struct SuspectTurn(());
+pub(super) struct SuspectSlot(());
 
-impl SuspectTurn {
+impl SuspectSlot {
     /// Returns `None` if there is another suspect.
     pub(super) fn try_new() -> Option<Self> {
-        (!IS_TURN_TAKEN.swap(true, SeqCst)).then(|| Self(()))
+        (!IS_SLOT_TAKEN.swap(true, SeqCst)).then(|| Self(()))
     }
 
     /// Closes the gate, and waits for the polls in flight. Returns `None` if they take half a lease: the
@@ -54,13 +54,13 @@ impl SuspectTurn {
     }
 }
 
-impl Drop for SuspectTurn {
+impl Drop for SuspectSlot {
     fn drop(&mut self) {
-        IS_TURN_TAKEN.store(false, SeqCst);
+        IS_SLOT_TAKEN.store(false, SeqCst);
     }
 }
 
-type Guards = (SuspectTurn, RwLockWriteGuard<'static, ()>);
+type Guards = (SuspectSlot, RwLockWriteGuard<'static, ()>);
 
 /// Keeps the gate closed until it is dropped, but for at most one lease, or a handler that hangs would
 /// stop the whole process.

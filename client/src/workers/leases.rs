@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    gate::{self, Closed, SuspectTurn},
+    gate::{self, Closed, SuspectSlot},
     trickle::Flow,
 };
 use crate::{
@@ -130,9 +130,9 @@ impl Leases {
                     ..Share::default()
                 });
             }
-            if let Some(turn) = SuspectTurn::try_new() {
+            if let Some(slot) = SuspectSlot::try_new() {
                 drop(in_flight);
-                if let Some(Some(closed)) = stop.run_until_cancelled(turn.close(policy.lease)).await
+                if let Some(Some(closed)) = stop.run_until_cancelled(slot.close(policy.lease)).await
                 {
                     return Ok(Share {
                         jobs,

@@ -15,8 +15,10 @@ use crate::{
 
 const CALLERS: usize = 60;
 const FOUR: (&str, &str) = (CONCURRENCY, "4");
+const SECOND_OF_LEASE: (&str, &str) = ("INBOX_LEASE", "1");
 const HOUR_OF_LEASE: (&str, &str) = ("INBOX_LEASE", "3600");
-const NO_TURN: &str = "has got no turn on the pool";
+const NO_PERMIT: &str = "has got no permit for the pool";
+const WITHOUT_PERMIT: &str = "goes on without a permit";
 
 fn crowd(name: &str, callers: usize) -> Vec<Message> {
     Vec::from_iter((0..callers).map(|it| first(&format!("{name}-{it}"))))
@@ -63,14 +65,14 @@ fn an_outage_ends_all_calls(example: Example, edition: Edition, call: fn(&mut Ru
         .process
         .log_with_times("a call has failed", CALLERS);
     assert!(
-        log.contains(NO_TURN),
+        log.contains(NO_PERMIT),
         "the calls have waited for each other's timeouts"
     );
 }
 
 /// The handlers end only after a call of another consumer, as if they waited for its thread. A crowd is ahead of it.
 fn handlers_can_wait_for_a_call(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, SECOND_OF_LEASE]);
     let (holders, ahead) = (hold_all_permits(run, "hang"), crowd("ahead", 12));
     ahead.iter().for_each(|it| run.insist("call", it));
     let awaited = line("plain", "awaited", 1);
@@ -80,9 +82,9 @@ fn handlers_can_wait_for_a_call(example: Example, edition: Edition) {
     expect_successes(run, 1 + PERMITS + ahead.len(), &[holders, ahead].concat());
 }
 
-/// Two consumers may skip the queue, but only one connection is free.
-fn one_call_skips_at_a_time(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
+/// Two consumers may go on without a permit, but only one connection is free.
+fn one_call_at_a_time_has_no_permit(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, SECOND_OF_LEASE]);
     let holders = hold_all_permits(run, "hang");
     let others = [line("plain", "one", 1), line("other.plain", "two", 1)].concat();
     others.iter().for_each(|it| run.plan_always(it, "hang"));
@@ -90,44 +92,42 @@ fn one_call_skips_at_a_time(example: Example, edition: Edition) {
     until_waiting(run, HANDLERS, PERMITS + 1);
     let start = now(run);
     until(run, &format!("now() > timestamptz '{start}' + '2 s'"));
-    assert_eq!(
-        run.driver
-            .process
-            .log()
-            .matches("goes on without its turn")
-            .count(),
-        1
-    );
+    assert_eq!(run.driver.process.log().matches(WITHOUT_PERMIT).count(), 1);
     work::unlock(run, HANDLERS);
     expect_successes(run, PERMITS + 2, &[holders, others].concat());
 }
 
-/// Such calls cannot be told from a crowd behind slow handlers, so they must not get the free connection.
-fn calls_behind_their_own_consumer_fail_after_the_lease(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
+/// A lock holds the handlers for longer than their lease plus 10 seconds. The database is healthy, so no call may fail.
+/// Nor may one take the free connection: they wait behind their own consumer, or have tasks.
+fn calls_outlast_a_long_lock(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, SECOND_OF_LEASE]);
     let holders = hold_all_permits(run, "hang");
-    run.insist("call", &first("single"));
-    call_batch(run, &crowd("batch", 4));
-    run.driver.process.log_with_times(NO_TURN, 2);
+    let (single, batch) = (crowd("single", 1), line("plain", "batch", 4));
+    run.insist("call", &single[0]);
+    call_batch(run, &batch);
+    let start = now(run);
+    until(run, &format!("now() > timestamptz '{start}' + '14 s'"));
     run.expect_effects(&[]);
     work::unlock(run, HANDLERS);
-    work::expect(run, &holders);
+    expect_successes(run, PERMITS + 2, &[holders, single, batch].concat());
 }
 
 /// The last calls wait for 12 seconds, while those before them succeed.
 fn a_long_queue_is_no_stall(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[FOUR, ("INBOX_LEASE", "1")]);
+    let run = &mut Run::with_all(edition.database(), example, &[FOUR, SECOND_OF_LEASE]);
     run.slow_down_transactions(2.0);
     let messages = crowd("queued", CALLERS);
     messages.iter().for_each(|it| run.insist("call", it));
     expect_successes(run, CALLERS, &messages);
 }
 
-/// A lock holds the handlers for 12 seconds, and then they all need a second connection.
+/// A lock holds the handlers for 12 seconds, which is within their lease, and then they all need a second connection.
+/// Calls of their own consumer and of another one wait meanwhile.
 fn slow_handlers_keep_the_free_connection(example: Example, edition: Edition) {
     let run = &mut Run::with_all(edition.database(), example, &[FOUR, HOUR_OF_LEASE]);
     let holders = hold_all_permits(run, "borrow");
-    let (singles, batch) = (crowd("single", 12), line("plain", "batch", 4));
+    let singles = [crowd("single", 12), line("other.plain", "other", 1)].concat();
+    let batch = line("plain", "batch", 4);
     [&singles[..], &batch]
         .concat()
         .iter()
@@ -149,17 +149,17 @@ fn slow_handlers_keep_the_free_connection(example: Example, edition: Edition) {
 }
 
 /// Each part mostly waits for the limit, so they run at once.
-pub fn the_wait_for_a_permit_ends_at_a_stall(example: Example, edition: Edition) {
+pub fn a_call_waits_for_its_permit_unless_there_is_an_outage(example: Example, edition: Edition) {
     let parts: [fn(Example, Edition); 7] = [
         |example, edition| {
             an_outage_ends_all_calls(example, edition, |run, it| run.insist("call", &it[0]))
         },
         |example, edition| an_outage_ends_all_calls(example, edition, call_batch),
         handlers_can_wait_for_a_call,
-        one_call_skips_at_a_time,
+        one_call_at_a_time_has_no_permit,
         a_long_queue_is_no_stall,
         slow_handlers_keep_the_free_connection,
-        calls_behind_their_own_consumer_fail_after_the_lease,
+        calls_outlast_a_long_lock,
     ];
     thread::scope(|scope| {
         for part in parts.map(|part| scope.spawn(move || part(example, edition))) {

@@ -191,7 +191,7 @@ const CASES: &[Case] = cases! {
     42: Own(pools::a_small_pool_is_only_slower) if Concurrency;
     42: Own(pools::a_full_server_is_only_slower) if Concurrency;
     42: Own(pools::serializable_runs_in_turn) if Concurrency;
-    42: Own(crowds::the_wait_for_a_permit_ends_at_a_stall) if Concurrency && ManyCallers;
+    42: Own(crowds::a_call_waits_for_its_permit_unless_there_is_an_outage) if Concurrency && ManyCallers;
     42: Quick(concurrency::sixteen_tasks_do_not_outrun_the_workers) if Concurrency;
     43: Own(bulk::a_failed_list_is_split_in_order) if Bulk;
     43: Own(bulk::the_neighbours_of_a_hung_message_run) if Bulk;
