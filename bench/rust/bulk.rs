@@ -1,6 +1,9 @@
 //! The variants of the guide's service with a bulk handler.
 
-use std::{collections::HashSet, time::UNIX_EPOCH};
+use std::{
+    collections::HashSet,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use anyhow::bail;
 use futures_util::future::try_join_all;
@@ -8,7 +11,7 @@ use sequential_inbox_client::{HandlerError, Inbox, Message, Permanent};
 use sqlx::{PgConnection, PgPool};
 
 use super::{bulk_handler::reserve_all, main};
-use crate::{by_hand, connect, fail_sometimes, serve};
+use crate::{by_hand, connect, fail_sometimes, is_chosen, serve};
 
 // As in the guide's service.
 const CONCURRENCY: usize = 4;
@@ -25,6 +28,10 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
         "failing" | "hinting" => {
             let orders =
                 Inbox::new(pool).bulk_consumer("orders", reserve_or_fail, variant == "hinting");
+            serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
+        }
+        "slow" => {
+            let orders = Inbox::new(pool).bulk_consumer("orders", reserve_slowly, ());
             serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
         }
         "by-hand" => by_hand::receive(POLL_SIZE, async |it| process(&pool, it).await).await,
@@ -71,7 +78,19 @@ async fn reserve_or_fail(
     })
 }
 
-/// Divides a poll into as many lists as the client does: each has at least about 100 messages.
+/// The wait stands for a locked row, or for a call of another service.
+async fn reserve_slowly(
+    db: &mut PgConnection,
+    messages: &[Message<'_>],
+    (): (),
+) -> anyhow::Result<()> {
+    if messages.iter().any(is_chosen) {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    reserve_all(db, messages, ()).await
+}
+
+/// Divides a poll into as many lists as `process_batch` does: each has at least about 100 messages.
 async fn process(pool: &PgPool, groups: Vec<Vec<Message<'_>>>) -> anyhow::Result<()> {
     let count = (groups.iter().map(Vec::len).sum::<usize>() / 100).clamp(1, CONCURRENCY);
     let mut lists = vec![Vec::new(); count];

@@ -1,5 +1,5 @@
 //! The Rust services of ../src/program.rs. `simple` and `bulk` are those of docs/rust.md as printed, and a second argument
-//! chooses a variant with the same handler. In those that fail, a third one says how rarely.
+//! chooses a variant with the same handler. In those that fail or are slow, a third one says how rarely.
 
 mod by_hand;
 
@@ -58,10 +58,17 @@ static ONE_IN: LazyLock<u32> = LazyLock::new(|| {
         .unwrap_or(100)
 });
 
-/// Fails the first attempt of one message in [`ONE_IN`]. An id begins with a random number.
+/// Chooses one message in [`ONE_IN`]. An id begins with a random number.
+fn is_chosen(message: &Message<'_>) -> bool {
+    u32::from_str_radix(&message.id[..8], 16).is_ok_and(|it| it.is_multiple_of(*ONE_IN))
+}
+
+/// Fails the first attempt of a chosen message.
 fn fail_sometimes(message: &Message<'_>) -> anyhow::Result<()> {
-    let is_chosen = u32::from_str_radix(&message.id[..8], 16)?.is_multiple_of(*ONE_IN);
-    ensure!(!is_chosen || message.attempts > 0, "failed on purpose");
+    ensure!(
+        !is_chosen(message) || message.attempts > 0,
+        "failed on purpose"
+    );
     Ok(())
 }
 

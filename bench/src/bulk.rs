@@ -1,4 +1,4 @@
-//! The rate and the latency of Rust's bulk handler with failures.
+//! The rate and the latency of Rust's bulk handler with failures, and with slow messages.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use crate::{
     compare::quantile,
     program::{
         Handler,
-        Program::{Failing, Hinting, Rust},
+        Program::{Failing, Hinting, Rust, Slow},
     },
     server::Server,
     service::RATE,
@@ -33,6 +33,7 @@ pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
         ("the same, with `about`", Hinting(1000)),
         ("one in 100 fails", Failing(100)),
         ("the same, with `about`", Hinting(100)),
+        ("one in 10,000 takes 500 ms", Slow(10_000)),
     ];
     let begin = |program, topic: &Topic| stage.begin(program, Handler::Bulk, DATABASE, topic);
 
@@ -50,7 +51,7 @@ pub(crate) fn table(server: &Server) -> anyhow::Result<String> {
         format!("\n| Rust, bulk, extension | messages/s | p95 at {RATE}/s |\n|---|--:|--:|\n");
     for ((label, program), mut rates) in rows.into_iter().zip(rates) {
         let mut p95 = String::new();
-        if matches!(program, Failing(1000) | Hinting(1000)) {
+        if !matches!(program, Failing(100) | Hinting(100)) {
             let mut topic = Topic::create(&stage.broker, 200)?;
             p95 = p95_cell(begin(program, &topic)?.p95(&mut topic)?);
         }

@@ -21,6 +21,8 @@ pub(crate) enum Program {
     Failing(u32),
     /// The same, and the bulk handler names that message.
     Hinting(u32),
+    /// Rust's bulk handler, and one message in so many takes 500 ms.
+    Slow(u32),
     /// Rust's bulk handler with release conditions.
     Conditions,
     /// The same, and it saves the time of each message's poll.
@@ -78,6 +80,11 @@ impl Program {
                 command
                     .arg(rust)
                     .args([handler.name(), "hinting", &one_in.to_string()])
+            }
+            Self::Slow(one_in) => {
+                command
+                    .arg(rust)
+                    .args([handler.name(), "slow", &one_in.to_string()])
             }
             Self::Conditions => command.arg(rust).args([handler.name(), "conditions"]),
             Self::TimedConditions => command.arg(rust).args([handler.name(), "timed-conditions"]),

@@ -14,11 +14,12 @@ use std::{
     future::{Ready, pending, ready},
     pin::pin,
     thread,
+    time::Duration,
 };
 
 use futures_util::{
     StreamExt,
-    future::{join3, select},
+    future::{join, join3, select},
 };
 pub use rdkafka::ClientConfig;
 use rdkafka::{
@@ -30,9 +31,12 @@ use tokio::{sync::oneshot, time};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{advice::advice_for, context::Client, record::PAUSE, watch::Watch};
+use self::{advice::advice_for, context::Client, offsets::Offsets, watch::Watch};
 use crate::{
-    consumer::{Consumer, Pool},
+    consumer::{
+        Consumer, Isolation, Pool,
+        dispatch::{Dispatcher, PAUSE},
+    },
     deadline::DEADLINE,
     error::HandlerError,
     message::Message,
@@ -41,6 +45,7 @@ use crate::{
 
 mod advice;
 mod context;
+mod offsets;
 mod record;
 mod settings;
 mod watch;
@@ -112,7 +117,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     ///
     /// If it returns [`Permanent`](crate::Permanent), as [`Message::parse`] does, or an error of serde_json or of the
     /// standard library's parsers for UTF-8 and numbers, the record becomes a dead letter without an id. Any other
-    /// error or a panic may pass, as when a schema registry is down, so the record is repeated, and all others wait.
+    /// error or a panic may pass, as when a schema registry is down, so the record is repeated, and later ones wait.
     /// While one call outlives the consumer's [`lease`](Consumer::lease), [`is_alive`](Consumer::is_alive) is `false`.
     #[must_use]
     pub fn identify<J>(self, identify: J) -> Kafka<J>
@@ -126,11 +131,14 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         }
     }
 
-    /// Passes each poll to [`process_batch`](Consumer::process_batch), and acknowledges it afterwards. It also runs as
+    /// Processes the records, and acknowledges each poll when the inbox has it and all earlier ones. It also runs as
     /// many [workers](Consumer::work) as the consumer's `concurrency`. It outlasts outages of Kafka and of the database.
     ///
-    /// When `shutdown` completes, the running poll and the workers' handlers finish, but take at most the consumer's
-    /// [`shutdown_timeout`](Consumer::shutdown_timeout). Kafka redelivers an unfinished poll.
+    /// With a [`concurrency`](Consumer::concurrency) above 1, it reads on while earlier messages run, so a slow message
+    /// holds back only those with its context or its id. Otherwise, and at SERIALIZABLE, it finishes each poll first.
+    ///
+    /// When `shutdown` completes, the running handlers finish, but take at most the consumer's
+    /// [`shutdown_timeout`](Consumer::shutdown_timeout). Kafka redelivers the polls that are unfinished.
     ///
     /// # Errors
     ///
@@ -190,54 +198,99 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         consumer: &Consumer<P>,
         stop: &CancellationToken,
     ) -> KafkaResult<()> {
+        let policy = &consumer.policy;
+        // These consumers keep the order between keys too.
+        if policy.concurrency == 1 || policy.isolation == Some(Isolation::Serializable) {
+            return self.read(kafka, consumer, None, stop).await;
+        }
+        let dispatcher = Dispatcher::new(consumer, stop, warn_of_repeat);
+        let reading = async {
+            let _guard = stop.clone().drop_guard();
+            self.read(kafka, consumer, Some(&dispatcher), stop).await
+        };
+        join(reading, dispatcher.run(|it| it.store(kafka))).await.0
+    }
+
+    /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next.
+    async fn read<P: Pool>(
+        &self,
+        kafka: &Client<impl ConsumerContext + 'static>,
+        consumer: &Consumer<P>,
+        dispatcher: Option<&Dispatcher<P, Offsets>>,
+        stop: &CancellationToken,
+    ) -> KafkaResult<()> {
         let watch = Watch::start(&consumer.policy, &consumer.shared.identifying);
-        let mut polls = kafka.stream().ready_chunks(poll_size(&consumer.policy));
+        // A poll fills a list or a batch, but never waits for more records.
+        let poll_size = consumer.policy.batch_size.max(100);
+        let mut polls = kafka.stream().ready_chunks(poll_size);
         while let Some(Some(poll)) = stop.run_until_cancelled(polls.next()).await {
             let records = without_errors(poll)?;
-            if self
-                .deliver(&records, consumer, &watch, stop)
-                .await
-                .is_none()
-            {
-                break;
+            let mut rest = &records[..];
+            while !rest.is_empty() && !stop.is_cancelled() {
+                let (messages, delay) = self.identify_first(rest, &consumer.policy, &watch).await;
+                let offsets = Offsets::of(&rest[..messages.len()]);
+                rest = &rest[messages.len()..];
+                match dispatcher {
+                    _ if messages.is_empty() => {}
+                    Some(dispatcher) => dispatcher.add_poll(&messages, offsets),
+                    None if deliver(&messages, consumer, stop).await => offsets.store(kafka),
+                    None => {}
+                }
+                if let Some(delay) = delay {
+                    stop.run_until_cancelled(time::sleep(delay)).await;
+                }
             }
-            for record in &records {
-                // This fails if a rebalance has taken the partition away. Its new owner then sees a duplicate.
-                _ = kafka.store_offset_from_message(record);
+            drop(records);
+            if let Some(dispatcher) = dispatcher {
+                stop.run_until_cancelled(dispatcher.wait_for_room()).await;
             }
         }
         Ok(())
     }
 
-    /// Repeats until the inbox has all records. Returns `None` if the stop comes first.
-    async fn deliver<P: Pool>(
+    /// Returns the messages up to the first record for which `identify` fails, and the delay before its next try.
+    async fn identify_first<'r>(
         &self,
-        records: &[BorrowedMessage<'_>],
-        consumer: &Consumer<P>,
+        records: &'r [BorrowedMessage<'_>],
+        policy: &Policy,
         watch: &Watch<'_>,
-        stop: &CancellationToken,
-    ) -> Option<()> {
+    ) -> (Vec<Message<'r>>, Option<Duration>) {
         let mut messages = Vec::new();
-        while let Some(next) = records.get(messages.len()) {
-            let identifying = record::identified(next, &self.identify, &consumer.policy.name);
-            match watch.during(record::place(next), identifying).await {
+        for record in records {
+            let identifying = record::identified(record, &self.identify, &policy.name);
+            match watch.during(record::place(record), identifying).await {
                 Ok(message) => messages.push(message),
-                Err(delay) => stop.run_until_cancelled(time::sleep(delay)).await?,
+                Err(delay) => return (messages, Some(delay)),
             }
         }
-        while let Err(error) = consumer.process_batch(&messages).await {
-            let (consumer, sqlstate) = (&*consumer.policy.name, error.sqlstate());
-            // Only the server's texts can quote a payload.
-            let reason = sqlstate.is_none().then(|| error.to_string());
-            let advice = sqlstate.and_then(advice_for);
-            warn!(
-                consumer,
-                sqlstate, reason, advice, "the records will be repeated"
-            );
-            stop.run_until_cancelled(time::sleep(PAUSE)).await?;
-        }
-        Some(())
+        (messages, None)
     }
+}
+
+/// Repeats until the inbox has all messages. Returns `false` if the stop comes first.
+async fn deliver<P: Pool>(
+    messages: &[Message<'_>],
+    consumer: &Consumer<P>,
+    stop: &CancellationToken,
+) -> bool {
+    while let Err(error) = consumer.process_batch(messages).await {
+        warn_of_repeat(&consumer.policy, &error);
+        if stop.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
+            return false;
+        }
+    }
+    true
+}
+
+fn warn_of_repeat(policy: &Policy, error: &crate::Error) {
+    let (consumer, sqlstate) = (&*policy.name, error.sqlstate());
+    // Only the server's texts can quote a payload.
+    let reason = sqlstate.is_none().then(|| error.to_string());
+    let advice = sqlstate.and_then(advice_for);
+    warn!(
+        consumer,
+        sqlstate, reason, advice, "the records will be repeated"
+    );
 }
 
 /// Hides the configuration, which can have a password.
@@ -247,16 +300,6 @@ impl<I> fmt::Debug for Kafka<I> {
             .field("topics", &self.topics)
             .finish_non_exhaustive()
     }
-}
-
-/// A poll fills a list, or a batch for each connection. It never waits for more records.
-fn poll_size(policy: &Policy) -> usize {
-    let Policy { batch_size, .. } = *policy;
-    let for_all_connections = match policy.is_bulk || batch_size == 1 {
-        true => 0,
-        false => batch_size.saturating_mul(policy.concurrency).min(500),
-    };
-    batch_size.max(for_all_connections).max(100)
 }
 
 /// Leaves out the errors from which librdkafka recovers by itself. The context has logged them.

@@ -16,13 +16,11 @@ use serde_json::{Map, Value};
 use tracing::warn;
 
 use crate::{
+    consumer::dispatch::PAUSE,
     error::{HandlerError, chain},
     message::Message,
     verdict::Verdict,
 };
-
-/// The wait before records are repeated.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the message, or the delay after which `identify` must get the record again.
 pub(super) async fn identified<'r>(

@@ -11,13 +11,15 @@ async function identify(message) {
   return { ...message, id: id.trim(), context: order };
 }
 
-async function reserve(db, { id, context }) {
-  await db.query("INSERT INTO reservation (sku, message_id, order_id) VALUES (1, $1, $2)", [id, context]);
+async function reserve(db, { id, context, payload }) {
+  const { sku } = JSON.parse(payload);
+  await db.query("INSERT INTO reservation (sku, message_id, order_id) VALUES ($1, $2, $3)", [sku, id, context]);
 }
 
-const { DATABASE_URL, BROKERS, TOPIC, GROUP, KAFKA_OPTIONS, LEASE_SECONDS = 30 } = process.env;
+const { DATABASE_URL, BROKERS, TOPIC, GROUP, KAFKA_OPTIONS, LEASE_SECONDS = 30, BATCH_SIZE = 1 } = process.env;
 const pool = new pg.Pool({ connectionString: DATABASE_URL });
-const orders = new Consumer(pool, "orders", reserve, { concurrency: 4, leaseMs: LEASE_SECONDS * 1000, shutdownTimeoutMs: 1000 });
+const options = { concurrency: 4, batchSize: Number(BATCH_SIZE), leaseMs: LEASE_SECONDS * 1000, shutdownTimeoutMs: 1000 };
+const orders = new Consumer(pool, "orders", reserve, options);
 let wasAlive = false;
 setInterval(() => {
   if (orders.isAlive() === wasAlive) return;

@@ -22,7 +22,8 @@ def identify(message: Message) -> Message:
 
 
 def reserve(db: Connection, message: Message) -> None:
-    db.execute("INSERT INTO reservation (sku, message_id, order_id) VALUES (1, %s, %s)", [message.id, message.context])
+    values = [json.loads(message.payload)["sku"], message.id, message.context]
+    db.execute("INSERT INTO reservation (sku, message_id, order_id) VALUES (%s, %s, %s)", values)
 
 
 def print_liveness() -> None:
@@ -38,7 +39,10 @@ config = {"group.id": os.environ["GROUP"], **json.loads(os.environ["KAFKA_OPTION
 if "metadata.broker.list" not in config:
     config["bootstrap.servers"] = os.environ["BROKERS"]
 lease = timedelta(seconds=int(os.environ.get("LEASE_SECONDS", "30")))
+batch_size = int(os.environ.get("BATCH_SIZE", "1"))
 with ConnectionPool(os.environ["DATABASE_URL"], max_size=9, open=True) as pool:
-    orders = Consumer(pool, "orders", reserve, concurrency=4, lease=lease, shutdown_timeout=timedelta(seconds=1))
+    orders = Consumer(
+        pool, "orders", reserve, concurrency=4, batch_size=batch_size, lease=lease, shutdown_timeout=timedelta(seconds=1)
+    )
     threading.Thread(target=print_liveness, daemon=True).start()
     consume(orders, config, os.environ["TOPIC"].split(","), identify=identify)

@@ -57,9 +57,11 @@ fn print_liveness(orders: &Consumer<PgPool>) {
 async fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt::init();
     let lease = env::var("LEASE_SECONDS").map_or(Ok(30), |it| it.parse())?;
+    let batch_size = env::var("BATCH_SIZE").map_or(Ok(1), |it| it.parse())?;
     let orders = Inbox::new(PgPool::connect(&env::var("DATABASE_URL")?).await?)
         .consumer("orders", handler::reserve, ())
         .concurrency(4)
+        .batch_size(batch_size)
         .lease(Duration::from_secs(lease))
         .shutdown_timeout(Duration::from_secs(1));
     let probed = orders.clone();

@@ -17,6 +17,7 @@ mod mix;
 #[cfg(feature = "oauth")]
 mod oauth;
 mod offsets;
+mod reading_on;
 mod report;
 mod rollout;
 mod subscriptions;

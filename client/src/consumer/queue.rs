@@ -1,0 +1,210 @@
+//! The messages that a broker's loop has read, but not yet finished (K1). This file knows neither the broker nor the
+//! database: it says which messages may run, which polls may be acknowledged, and whether the loop may read on.
+//!
+//! Messages are numbered in the order of reading. Each waits for its *predecessors*: the last unfinished message with
+//! the same id, and that with the same context. A message is in one of four states:
+//!
+//! | state | meaning | next state |
+//! |---|---|---|
+//! | blocked | It has an unfinished predecessor. | ready, or taken together with its predecessors |
+//! | ready | It has none. | taken |
+//! | taken | A task has it. | finished, or given back to be blocked or ready again |
+//! | finished | The inbox has it. The queue keeps only its poll's receipt. | |
+//!
+//! No operation looks at more than the messages that it is given or returns, and their direct successors.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+/// A message's place in the order of reading.
+pub(super) type Number = usize;
+
+/// Messages that have a key in common run one after the other. The id also counts across contexts, because a race
+/// would otherwise decide which message is the duplicate.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) enum Key {
+    Id(String),
+    Context(String),
+}
+
+/// What the queue must know about a message.
+pub(super) struct Arrival<M> {
+    pub(super) message: M,
+    pub(super) keys: Vec<Key>,
+    pub(super) bytes: usize,
+}
+
+/// The loop stops reading while one of these is reached. Its last poll can exceed them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) unfinished: usize,
+    /// Of the unfinished messages.
+    pub(super) bytes: usize,
+    /// Finished messages that wait behind an unfinished one. After a crash, the broker delivers them all again.
+    pub(super) unacknowledged: usize,
+}
+
+/// A queue of messages `M`. A *receipt* `R` is what the broker needs to acknowledge one poll.
+pub(super) struct Queue<M, R> {
+    limits: Limits,
+    unfinished: BTreeMap<Number, Entry<M>>,
+    ready: BTreeSet<Number>,
+    /// The last unfinished message with each key.
+    newest: HashMap<Key, Number>,
+    /// The receipt of each unacknowledged poll, with the number that follows its last message.
+    polls: VecDeque<(Number, R)>,
+    bytes: usize,
+    /// How many messages were ever added, and acknowledged.
+    added: usize,
+    acknowledged: usize,
+}
+
+struct Entry<M> {
+    /// `None` while a task has it.
+    message: Option<M>,
+    keys: Vec<Key>,
+    bytes: usize,
+    /// A message that has both keys in common with this one counts twice, here and in `successors`.
+    predecessors: usize,
+    successors: Vec<Number>,
+}
+
+impl<M, R> Queue<M, R> {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            unfinished: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            newest: HashMap::new(),
+            polls: VecDeque::new(),
+            bytes: 0,
+            added: 0,
+            acknowledged: 0,
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        let unacknowledged = self.added - self.acknowledged - self.unfinished.len();
+        self.unfinished.len() < self.limits.unfinished
+            && self.bytes < self.limits.bytes
+            && unacknowledged < self.limits.unacknowledged
+    }
+
+    pub(super) fn count_unfinished(&self) -> usize {
+        self.unfinished.len()
+    }
+
+    pub(super) fn count_ready(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Returns how many messages [`take`](Self::take) would return.
+    pub(super) fn count_available(&self, most: usize) -> usize {
+        self.choose(most).len()
+    }
+
+    pub(super) fn add_poll(&mut self, arrivals: impl IntoIterator<Item = Arrival<M>>, receipt: R) {
+        arrivals.into_iter().for_each(|it| self.add(it));
+        self.polls.push_back((self.added, receipt));
+    }
+
+    fn add(&mut self, arrival: Arrival<M>) {
+        let number = self.added;
+        let mut predecessors = 0;
+        for key in &arrival.keys {
+            let previous = self.newest.insert(key.clone(), number);
+            if let Some(previous) = previous.and_then(|it| self.unfinished.get_mut(&it)) {
+                previous.successors.push(number);
+                predecessors += 1;
+            }
+        }
+        if predecessors == 0 {
+            self.ready.insert(number);
+        }
+        self.added += 1;
+        self.bytes += arrival.bytes;
+        let entry = Entry {
+            message: Some(arrival.message),
+            keys: arrival.keys,
+            bytes: arrival.bytes,
+            predecessors,
+            successors: Vec::new(),
+        };
+        self.unfinished.insert(number, entry);
+    }
+
+    /// Returns a *share*: messages that one task may run in this order. It must finish them from the first one on, and
+    /// can give them back from the last one on.
+    pub(super) fn take(&mut self, most: usize) -> Vec<(Number, M)> {
+        let mut numbers = self.choose(most);
+        numbers.sort_unstable();
+        let take_one = |number| {
+            self.ready.remove(&number);
+            Some((number, self.unfinished.get_mut(&number)?.message.take()?))
+        };
+        numbers.into_iter().filter_map(take_one).collect()
+    }
+
+    /// Chooses the oldest ready message, all that wait only for chosen ones, and then the next ready message. A share
+    /// thus holds as few keys as possible, and leaves the others to other tasks.
+    fn choose(&self, most: usize) -> Vec<Number> {
+        let (mut chosen, mut followers) = (Vec::new(), Vec::new());
+        let mut ready = self.ready.iter().copied();
+        let mut chosen_predecessors = HashMap::<Number, usize>::new();
+        while chosen.len() < most
+            && let Some(number) = followers.pop().or_else(|| ready.next())
+        {
+            chosen.push(number);
+            for &successor in &self.unfinished[&number].successors {
+                let count = chosen_predecessors.entry(successor).or_default();
+                *count += 1;
+                if *count == self.unfinished[&successor].predecessors {
+                    followers.push(successor);
+                }
+            }
+        }
+        chosen
+    }
+
+    pub(super) fn give_back(&mut self, number: Number, message: M) {
+        if let Some(entry) = self.unfinished.get_mut(&number) {
+            entry.message = Some(message);
+            if entry.predecessors == 0 {
+                self.ready.insert(number);
+            }
+        }
+    }
+
+    pub(super) fn finish(&mut self, number: Number) {
+        let Some(entry) = self.unfinished.remove(&number) else {
+            return;
+        };
+        self.bytes -= entry.bytes;
+        for key in &entry.keys {
+            if self.newest.get(key) == Some(&number) {
+                self.newest.remove(key);
+            }
+        }
+        for number in entry.successors {
+            if let Some(successor) = self.unfinished.get_mut(&number) {
+                successor.predecessors -= 1;
+                if successor.predecessors == 0 && successor.message.is_some() {
+                    self.ready.insert(number);
+                }
+            }
+        }
+    }
+
+    /// Removes the polls that end before the oldest unfinished message, and returns their receipts in order.
+    pub(super) fn acknowledge(&mut self) -> Vec<R> {
+        let oldest = self.unfinished.keys().next().copied().unwrap_or(self.added);
+        let mut receipts = Vec::new();
+        while let Some((end, receipt)) = self.polls.pop_front_if(|(end, _)| *end <= oldest) {
+            self.acknowledged = end;
+            receipts.push(receipt);
+        }
+        receipts
+    }
+}
+
+#[cfg(test)]
+mod tests;
