@@ -75,9 +75,12 @@ conformance! {
     rust_sqlx: RustSqlx, with_the_extension then with_inbox_sql => calls, workers, processes;
 }
 
+/// CI runs one driver of each package, and `make test-all` the others.
 mod slow {
-    conformance! {
-        rust_tokio_postgres: RustTokioPostgres, with_inbox_sql then with_the_extension => calls, workers, processes;
-        rust_or_yours: RustOrYours, with_inbox_sql then with_the_extension => calls, workers, processes;
+    mod repeats {
+        crate::conformance! {
+            rust_tokio_postgres: RustTokioPostgres, with_inbox_sql then with_the_extension => calls, workers, processes;
+            rust_or_yours: RustOrYours, with_inbox_sql then with_the_extension => calls, workers, processes;
+        }
     }
 }

@@ -17,29 +17,22 @@ fn shared(test: fn(Example), example: Example) {
     test(example);
 }
 
-/// Makes tests such as `needs_cpu::rust_sqlx::quick_cases`. The tests of recovery in `repeats(…)` get a module of that name.
+/// Makes tests such as `needs_cpu::rust_sqlx::quick_cases`.
 macro_rules! tests {
-    ($($name:ident: $example:ident => [$($test:ident),*] $(repeats($repeat:ident))?;)*) => {$(
+    ($($name:ident: $example:ident => [$($test:ident),*];)*) => {$(
         mod $name {
             #[test]
             fn quick_cases() {
                 crate::needs_cpu::alone(crate::rules::quick_cases, crate::Example::$example);
             }
-            $(recovery_test!($test, $example);)*
-            $(mod repeats {
-                recovery_test!($repeat, $example);
-            })?
+            $(
+                #[test]
+                fn $test() {
+                    crate::needs_cpu::shared(crate::recovery::$test, crate::Example::$example);
+                }
+            )*
         }
     )*};
-}
-
-macro_rules! recovery_test {
-    ($test:ident, $example:ident) => {
-        #[test]
-        fn $test() {
-            crate::needs_cpu::shared(crate::recovery::$test, crate::Example::$example);
-        }
-    };
 }
 
 /// Makes the tests of a bulk handler's large backlogs. They take minutes, so they count as repeats of the recovery.
@@ -62,9 +55,16 @@ macro_rules! backlog_tests {
 backlog_tests!(RustSqlx);
 
 tests! {
-    rust_sqlx: RustSqlx => [process_with_inbox_sql];
-    rust_tokio_postgres: RustTokioPostgres => [batches_with_inbox_sql];
-    rust_or_yours: RustOrYours => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+    rust_sqlx: RustSqlx => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+}
+
+mod other_drivers {
+    mod repeats {
+        tests! {
+            rust_tokio_postgres: RustTokioPostgres => [batches_with_inbox_sql];
+            rust_or_yours: RustOrYours => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+        }
+    }
 }
 
 mod tools {
@@ -74,10 +74,17 @@ mod tools {
 
         tests! {
             psycopg: Psycopg => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
-            asyncio: Asyncio => [process_with_inbox_sql];
-            django: Django => [] repeats(process_with_inbox_sql);
-            sqlalchemy: Sqlalchemy => [] repeats(put_with_the_extension);
-            sqlalchemy_sync: SqlalchemySync => [] repeats(process_with_inbox_sql);
+        }
+
+        mod other_drivers {
+            mod repeats {
+                tests! {
+                    asyncio: Asyncio => [process_with_inbox_sql];
+                    django: Django => [process_with_inbox_sql];
+                    sqlalchemy: Sqlalchemy => [put_with_the_extension];
+                    sqlalchemy_sync: SqlalchemySync => [process_with_inbox_sql];
+                }
+            }
         }
     }
 

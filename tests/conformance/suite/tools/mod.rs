@@ -15,18 +15,14 @@ use crate::{
 mod python {
     crate::conformance! {
         psycopg: Psycopg, with_inbox_sql then with_the_extension => calls, workers, processes;
-        asyncio: Asyncio, with_the_extension then with_inbox_sql => calls, workers, processes;
-        django: Django, with_inbox_sql then with_the_extension => calls;
-        sqlalchemy: Sqlalchemy, with_the_extension then with_inbox_sql => calls;
-        sqlalchemy_sync: SqlalchemySync, with_inbox_sql then with_the_extension => calls;
     }
 
-    /// These have the same workers as psycopg or asyncio.
     mod repeats {
         crate::conformance! {
-            django: Django, with_inbox_sql then with_the_extension => workers, processes;
-            sqlalchemy: Sqlalchemy, with_the_extension then with_inbox_sql => workers, processes;
-            sqlalchemy_sync: SqlalchemySync, with_inbox_sql then with_the_extension => workers, processes;
+            asyncio: Asyncio, with_the_extension then with_inbox_sql => calls, workers, processes;
+            django: Django, with_inbox_sql then with_the_extension => calls, workers, processes;
+            sqlalchemy: Sqlalchemy, with_the_extension then with_inbox_sql => calls, workers, processes;
+            sqlalchemy_sync: SqlalchemySync, with_inbox_sql then with_the_extension => calls, workers, processes;
         }
     }
 }
