@@ -16,7 +16,7 @@ SHELL := bash
 with_postgres := . scripts/lib/common.sh && load_setup &&
 
 .DEFAULT_GOAL := help
-.PHONY: help setup private-install install uninstall all demo console quick check test test-more test-all test-python test-node test-spring test-console
+.PHONY: help setup private-install install uninstall all demo console quick check test test-pgrx test-more test-all test-python test-node test-spring test-console
 .PHONY: test-services test-tools fuzz chaos bench examples conformance inbox.sql docs clean
 .PHONY: check-monitoring check-pg-cron check-citus check-upgrade-major valgrind
 .PHONY: release check-fresh check-release package check-package dist check-dist check-publish sbom deny
@@ -42,6 +42,9 @@ check: setup ## run all tests of the inbox and the Rust client that need no othe
 
 test: setup ## test the extension and the Rust client; run it before a pull request
 	@scripts/test.sh first
+
+test-pgrx: setup ## run cargo pgrx test, after installing cargo-pgrx
+	@scripts/test.sh pgrx
 
 test-more: setup ## run all other tests: Python, Node, Spring, brokers, the console and slow tests
 	@scripts/test.sh second
@@ -69,7 +72,7 @@ test-console: ## test the console in a browser
 test-python test-node test-spring test-console: setup
 	@scripts/test.sh $(@:test-%=%)
 
-test-all: ## run test and test-more, in both editions, with each Postgres (MAJORS="15 17")
+test-all: ## run test, test-pgrx and test-more, in both editions, with each Postgres (MAJORS="15 17")
 	@scripts/test-all.sh
 
 examples: private-install ## run every example through the conformance suite

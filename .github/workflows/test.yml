@@ -49,6 +49,9 @@ jobs:
             target/release
             target/tools
       - run: make ${{ matrix.tier }} PG=${{ matrix.pg }}
+      - name: cargo pgrx test
+        if: matrix.tier == 'test-more'
+        run: make test-pgrx PG=${{ matrix.pg }}
 
   # Rust's image has compilers and libraries that would hide a missing package, and so would a cache.
   demo:

@@ -16,9 +16,9 @@ const SETTINGS: &str = "claim_retention integer, dead_letter_retention integer, 
 
 /// All targets of the Makefile. None may leave this list.
 const TARGETS: &str = "help setup private-install install uninstall installcheck all demo console quick check test
-    test-more test-all test-python test-node test-spring test-console test-services test-tools fuzz chaos bench examples
-    conformance inbox.sql docs clean check-monitoring check-pg-cron check-citus check-upgrade-major valgrind release
-    check-fresh check-release package check-package dist check-dist check-publish sbom deny soak fmt clippy doc";
+    test-pgrx test-more test-all test-python test-node test-spring test-console test-services test-tools fuzz chaos
+    bench examples conformance inbox.sql docs clean check-monitoring check-pg-cron check-citus check-upgrade-major
+    valgrind release check-fresh check-release package check-package dist check-dist check-publish sbom deny soak fmt clippy doc";
 
 /// The columns of 0.1.0 and 0.2.0 that later versions do not have.
 const EXCEPTIONS: &[&str] = &[
