@@ -11,7 +11,7 @@ final class Database {
     private final JdbcTemplate jdbc;
     private final TransactionRunner transactions;
     private final String schema;
-    private final CommitTurns commits = new CommitTurns();
+    private final CommitTrials commits = new CommitTrials();
 
     Database(JdbcTemplate jdbc, TransactionRunner transactions, String schema) {
         Assert.hasLength(schema, "inbox.schema must not be empty");

@@ -101,7 +101,7 @@ final class Errors {
      */
     static boolean isRefused(Throwable error) {
         return sqlstate(error).filter(it -> it.equals(READ_ONLY) || it.startsWith("53")).isPresent()
-            || error instanceof CommitTurns.CommitWaits || hasOutdatedLibrary(error);
+            || error instanceof CommitTrials.CommitWaits || hasOutdatedLibrary(error);
     }
 
     /** Whether the inbox has refused the message itself, so that no redelivery can help. */

@@ -25,7 +25,7 @@ final class Session implements TransactionSynchronization {
     static final Duration DEADLINE = Duration.ofSeconds(10);
 
     private final DataSource dataSource;
-    private final CommitTurns commits;
+    private final CommitTrials commits;
     private Connection connection;
     private BaseConnection driver;
     /** The application's own timeout. As in JDBC, 0 means none. */
@@ -42,7 +42,7 @@ final class Session implements TransactionSynchronization {
     private boolean isOurs;
     private boolean isCommitting;
 
-    Session(DataSource dataSource, CommitTurns commits) {
+    Session(DataSource dataSource, CommitTrials commits) {
         this.dataSource = dataSource;
         this.commits = commits;
     }

@@ -5,7 +5,7 @@ import java.util.function.BooleanSupplier;
 import org.springframework.dao.TransientDataAccessException;
 
 /** Each abandoned COMMIT leaves a session that waits for the standby, so after a miss, only one at a time is tried (W40). */
-final class CommitTurns extends Patience {
+final class CommitTrials extends Patience {
     /** An outage, but the connection is healthy. */
     @SuppressWarnings("serial")
     static final class CommitWaits extends TransientDataAccessException {
@@ -15,7 +15,7 @@ final class CommitTurns extends Patience {
     }
 
     /** A longer wait could outlast a lease or the idle_in_transaction_session_timeout, which uses an attempt. */
-    private static final long TURN_MILLIS = 1000;
+    private static final long LONGEST_WAIT_MILLIS = 1000;
 
     private final AtomicReference<Session> onTrial = new AtomicReference<>();
 
@@ -31,10 +31,10 @@ final class CommitTurns extends Patience {
         onTrial.compareAndSet(session, null);
     }
 
-    private static void await(BooleanSupplier hasTurn) {
+    private static void await(BooleanSupplier mayProceed) {
         var startedAt = Time.now();
-        while (!hasTurn.getAsBoolean()) {
-            if (Time.since(startedAt) >= TURN_MILLIS || Thread.currentThread().isInterrupted()) throw new CommitWaits();
+        while (!mayProceed.getAsBoolean()) {
+            if (Time.since(startedAt) >= LONGEST_WAIT_MILLIS || Thread.currentThread().isInterrupted()) throw new CommitWaits();
             if (!Time.sleep(50)) Thread.currentThread().interrupt();
         }
     }
