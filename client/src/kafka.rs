@@ -168,13 +168,10 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         let kafka = context::connect(config, context, &consumer.policy.name)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
 
-        // When one of the three ends, its guard stops the others.
+        // When one of the three ends, it stops the others.
         let stop = CancellationToken::new();
         let receiving = async {
-            let guard = stop.clone().drop_guard();
-            let polling = self.receive(&kafka, consumer, &stop);
-            let result = until_shutdown_timeout(&consumer.policy, &stop, polling).await;
-            drop(guard);
+            let result = self.receive(&kafka, consumer, &stop).await;
             close(kafka).await;
             result
         };
@@ -199,16 +196,24 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         stop: &CancellationToken,
     ) -> KafkaResult<()> {
         let policy = &consumer.policy;
-        // These consumers keep the order between keys too.
-        if policy.concurrency == 1 || policy.isolation == Some(Isolation::Serializable) {
-            return self.read(kafka, consumer, None, stop).await;
-        }
-        let dispatcher = Dispatcher::new(consumer, stop, warn_of_repeat);
+        // Other consumers keep the order between keys too.
+        let reads_on = policy.concurrency > 1 && policy.isolation != Some(Isolation::Serializable);
+        let dispatcher = reads_on.then(|| Dispatcher::new(consumer, stop, warn_of_repeat));
+        // An error of Kafka must outlive the running handlers, also if the shutdown timeout ends them.
+        let mut result = Ok(());
         let reading = async {
             let _guard = stop.clone().drop_guard();
-            self.read(kafka, consumer, Some(&dispatcher), stop).await
+            result = self
+                .read(kafka, consumer, dispatcher.as_deref(), stop)
+                .await;
         };
-        join(reading, dispatcher.run(|it| it.store(kafka))).await.0
+        let dispatching = async {
+            if let Some(dispatcher) = &dispatcher {
+                dispatcher.run(|it| it.store(kafka)).await;
+            }
+        };
+        until_shutdown_timeout(policy, stop, join(reading, dispatching)).await;
+        result
     }
 
     /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next.
@@ -325,11 +330,7 @@ fn without_errors(
 }
 
 /// Drops the loop if it outlasts the stop by the `shutdown_timeout`.
-async fn until_shutdown_timeout(
-    policy: &Policy,
-    stop: &CancellationToken,
-    polling: impl Future<Output = KafkaResult<()>>,
-) -> KafkaResult<()> {
+async fn until_shutdown_timeout(policy: &Policy, stop: &CancellationToken, polling: impl Future) {
     let deadline = async {
         stop.cancelled().await;
         match policy.shutdown_timeout {
@@ -338,10 +339,8 @@ async fn until_shutdown_timeout(
         }
         let consumer = &*policy.name;
         warn!(consumer, "a poll was cancelled at the shutdown timeout");
-        Ok(())
     };
-    let (polling, deadline) = (pin!(polling), pin!(deadline));
-    select(polling, deadline).await.factor_first().0
+    select(pin!(polling), pin!(deadline)).await;
 }
 
 /// Commits the stored offsets, and leaves the group. That blocks a thread, and without a broker it lasts for the

@@ -18,13 +18,18 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Consumer, Pool,
     concurrency::{most_tasks, share_size},
-    queue::{Arrival, Key, Limits, Queue},
+    queue::{Arrival, Key, Limits, Queue, Size},
 };
 use crate::{
     error::Error,
     lock::lock,
     message::Message,
-    processing::{bulk::MESSAGES_PER_TASK, job::Job, policy::Policy, telemetry::in_current_trace},
+    processing::{
+        bulk::{DEFAULT_LIST, MESSAGES_PER_TASK},
+        job::Job,
+        policy::Policy,
+        telemetry::in_current_trace,
+    },
 };
 
 mod task;
@@ -61,11 +66,11 @@ pub(crate) struct Dispatcher<P: Pool, R> {
 struct State<R> {
     queue: Queue<Job<'static>, R>,
     tasks: usize,
-    /// How many of the tasks have a share.
-    running: usize,
-    /// How many are on their way to a share that is due, so that no others start for it. This never exceeds the shares
+    /// How many of them are on their way to a share that is due, so that no others start for it. This never exceeds the shares
     /// that are due: a task that is still logging in after its share is gone must not hold up the next one.
     coming: usize,
+    /// Whether a transaction has raised an error, and no message has finished since.
+    is_failing: bool,
     taken_at: Instant,
     finished_at: Instant,
     next_warning_at: Instant,
@@ -85,8 +90,8 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             state: Mutex::new(State {
                 queue: Queue::new(LIMITS),
                 tasks: 0,
-                running: 0,
                 coming: 0,
+                is_failing: false,
                 taken_at: now,
                 finished_at: now,
                 next_warning_at: now,
@@ -146,9 +151,11 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         let count = due.saturating_sub(state.coming).min(free);
         state.tasks += count;
         state.coming = due.min(state.coming + count);
-        let is_collecting = due == 0 && state.queue.count_ready() > 0 && !self.stop.is_cancelled();
-        let wait = match is_collecting {
-            true => LIST_INTERVAL.saturating_sub(state.taken_at.elapsed()),
+        let is_early = due == 0 && state.queue.count_ready() > 0 && !self.stop.is_cancelled();
+        let wait = match is_early {
+            true => self
+                .interval(&state)
+                .saturating_sub(state.taken_at.elapsed()),
             false => Duration::MAX,
         };
         drop(state);
@@ -163,27 +170,44 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
 
     /// Lists start one at a time. Each start wakes the dispatcher, which then looks at what is left.
     fn shares_due(&self, state: &State<R>) -> usize {
-        let (policy, ready) = (&self.consumer.policy, state.queue.count_ready());
-        if ready == 0 || self.stop.is_cancelled() {
-            return 0;
+        let ready = state.queue.count_ready();
+        if self.stop.is_cancelled() || state.taken_at.elapsed() < self.interval(state) {
+            0
+        } else if self.consumer.policy.is_bulk || state.is_failing {
+            ready.min(1)
+        } else {
+            ready.div_ceil(self.share_size(state).enough)
         }
-        if !policy.is_bulk {
-            return ready.div_ceil(self.share_size(state));
-        }
-        let long = MESSAGES_PER_TASK.min(policy.batch_size);
-        let is_due = state.running == 0
-            || state.taken_at.elapsed() >= LIST_INTERVAL
-            || state.queue.count_available(long) == long;
-        is_due.into()
     }
 
-    fn share_size(&self, state: &State<R>) -> usize {
-        let consumer = &self.consumer;
-        if consumer.policy.is_bulk {
-            return consumer.policy.batch_size;
+    /// Returns how long after the last share the next one may start. An outage thus costs one try a second, however
+    /// many keys wait.
+    fn interval(&self, state: &State<R>) -> Duration {
+        let (policy, queue) = (&self.consumer.policy, &state.queue);
+        let long_list = MESSAGES_PER_TASK.min(policy.batch_size);
+        if state.is_failing {
+            PAUSE
+        } else if policy.is_bulk && queue.count_taken() > 0 && !queue.can_fill(long_list) {
+            LIST_INTERVAL
+        } else {
+            Duration::ZERO
         }
-        let unfinished = state.queue.count_unfinished();
-        share_size(consumer, unfinished.div_ceil(most_tasks(consumer)))
+    }
+
+    /// Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that.
+    fn share_size(&self, state: &State<R>) -> Size {
+        let consumer = &self.consumer;
+        let mut per_task = state
+            .queue
+            .count_unfinished()
+            .div_ceil(most_tasks(consumer));
+        if consumer.policy.is_bulk {
+            per_task = per_task.max(DEFAULT_LIST);
+        }
+        Size {
+            enough: share_size(consumer, per_task),
+            most: share_size(consumer, usize::MAX),
+        }
     }
 }
 

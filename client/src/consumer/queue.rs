@@ -43,6 +43,15 @@ pub(super) struct Limits {
     pub(super) unacknowledged: usize,
 }
 
+/// How many messages a share may have.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Size {
+    /// With so many, it leaves other ready messages to other tasks.
+    pub(super) enough: usize,
+    /// Up to this, it still takes those that wait for its own, because no other task could run them.
+    pub(super) most: usize,
+}
+
 /// A queue of messages `M`. A *receipt* `R` is what the broker needs to acknowledge one poll.
 pub(super) struct Queue<M, R> {
     limits: Limits,
@@ -53,6 +62,7 @@ pub(super) struct Queue<M, R> {
     /// The receipt of each unacknowledged poll, with the number that follows its last message.
     polls: VecDeque<(Number, R)>,
     bytes: usize,
+    taken: usize,
     /// How many messages were ever added, and acknowledged.
     added: usize,
     acknowledged: usize,
@@ -77,6 +87,7 @@ impl<M, R> Queue<M, R> {
             newest: HashMap::new(),
             polls: VecDeque::new(),
             bytes: 0,
+            taken: 0,
             added: 0,
             acknowledged: 0,
         }
@@ -97,9 +108,17 @@ impl<M, R> Queue<M, R> {
         self.ready.len()
     }
 
-    /// Returns how many messages [`take`](Self::take) would return.
-    pub(super) fn count_available(&self, most: usize) -> usize {
-        self.choose(most).len()
+    pub(super) fn count_taken(&self) -> usize {
+        self.taken
+    }
+
+    /// Returns whether a share could have so many messages.
+    pub(super) fn can_fill(&self, count: usize) -> bool {
+        let size = Size {
+            enough: count,
+            most: count,
+        };
+        self.choose(size).len() == count
     }
 
     pub(super) fn add_poll(&mut self, arrivals: impl IntoIterator<Item = Arrival<M>>, receipt: R) {
@@ -134,8 +153,9 @@ impl<M, R> Queue<M, R> {
 
     /// Returns a *share*: messages that one task may run in this order. It must finish them from the first one on, and
     /// can give them back from the last one on.
-    pub(super) fn take(&mut self, most: usize) -> Vec<(Number, M)> {
-        let mut numbers = self.choose(most);
+    pub(super) fn take(&mut self, size: Size) -> Vec<(Number, M)> {
+        let mut numbers = self.choose(size);
+        self.taken += numbers.len();
         numbers.sort_unstable();
         let take_one = |number| {
             self.ready.remove(&number);
@@ -146,12 +166,14 @@ impl<M, R> Queue<M, R> {
 
     /// Chooses the oldest ready message, all that wait only for chosen ones, and then the next ready message. A share
     /// thus holds as few keys as possible, and leaves the others to other tasks.
-    fn choose(&self, most: usize) -> Vec<Number> {
+    fn choose(&self, size: Size) -> Vec<Number> {
         let (mut chosen, mut followers) = (Vec::new(), Vec::new());
         let mut ready = self.ready.iter().copied();
         let mut chosen_predecessors = HashMap::<Number, usize>::new();
-        while chosen.len() < most
-            && let Some(number) = followers.pop().or_else(|| ready.next())
+        while chosen.len() < size.most
+            && let Some(number) = followers
+                .pop()
+                .or_else(|| ready.next().filter(|_| chosen.len() < size.enough))
         {
             chosen.push(number);
             for &successor in &self.unfinished[&number].successors {
@@ -168,6 +190,7 @@ impl<M, R> Queue<M, R> {
     pub(super) fn give_back(&mut self, number: Number, message: M) {
         if let Some(entry) = self.unfinished.get_mut(&number) {
             entry.message = Some(message);
+            self.taken -= 1;
             if entry.predecessors == 0 {
                 self.ready.insert(number);
             }
@@ -178,6 +201,7 @@ impl<M, R> Queue<M, R> {
         let Some(entry) = self.unfinished.remove(&number) else {
             return;
         };
+        self.taken -= 1;
         self.bytes -= entry.bytes;
         for key in &entry.keys {
             if self.newest.get(key) == Some(&number) {

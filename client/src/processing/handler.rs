@@ -64,9 +64,9 @@ pub(crate) async fn supervise(
         .iter()
         .map(|it| (inbox.to_owned(), it.key(&policy.name)));
     let _started = shared.running.start(keys.collect(), policy.is_bulk)?;
-    let handler = AssertUnwindSafe(handler).catch_unwind().map(|result| {
-        result.unwrap_or_else(|panic| Err(format!("panic: {}", panic_text(&*panic)).into()))
-    });
+    let handler = AssertUnwindSafe(handler)
+        .catch_unwind()
+        .map(|result| result.unwrap_or_else(|panic| Err(text_of_panic(&*panic).into())));
     let watched = async {
         let mut handler = pin!(handler);
         if messages[0].is_leased {
@@ -84,8 +84,8 @@ pub(crate) async fn supervise(
     }
 }
 
-fn panic_text(panic: &(dyn Any + Send)) -> &str {
+pub(crate) fn text_of_panic(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str))
-        .unwrap_or("unknown reason")
+    let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    format!("panic: {}", text.unwrap_or("unknown reason"))
 }

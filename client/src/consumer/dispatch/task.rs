@@ -19,7 +19,8 @@ use crate::{
     error::Error,
     lock::lock,
     processing::{
-        connection::Slot, job::Job, marks::Marks, permits::Caller, processor::next_length,
+        connection::Slot, handler::text_of_panic, job::Job, marks::Marks, permits::Caller,
+        processor::next_length,
     },
 };
 
@@ -40,7 +41,6 @@ impl<R> State<R> {
             job.marks = Marks::default();
             self.queue.give_back(number, job);
         }
-        self.running -= usize::from(count == 0);
     }
 }
 
@@ -49,8 +49,12 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         // The share outlives the work, so that no error or panic, such as one in a hook of the pool, can lose it.
         let mut share = Share::default();
         let result = AssertUnwindSafe(self.work(&mut share)).catch_unwind().await;
-        let panic = || Interruption::Failed(Error::database("a task has panicked"));
-        match result.unwrap_or_else(|_| Err(panic())) {
+        let result = result.unwrap_or_else(|panic| {
+            Err(Interruption::Failed(Error::database(text_of_panic(
+                &*panic,
+            ))))
+        });
+        match result {
             Ok(()) => {}
             Err(Interruption::Failed(error)) => self.pause_after_failure(&mut share, &error).await,
             Err(Interruption::NoConnection(error)) => {
@@ -112,7 +116,6 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             }
             let taken = state.queue.take(self.share_size(state));
             (share.numbers, share.jobs) = taken.into_iter().unzip();
-            state.running += 1;
             state.taken_at = Instant::now();
             let length = next_length(&self.consumer.policy, &self.consumer.size, &share.jobs);
             state.keep(share, length);
@@ -127,12 +130,11 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         self.change(|state| {
             for number in share.numbers.drain(..count) {
                 state.queue.finish(number);
-                state.finished_at = Instant::now();
+                (state.is_failing, state.finished_at) = (false, Instant::now());
             }
             if share.jobs.iter().any(|it| it.marks.ends_part) {
                 return true;
             }
-            state.running -= usize::from(share.jobs.is_empty());
             state.keep(share, 0);
             let goes_on = self.shares_due(state) > 0;
             state.coming += usize::from(goes_on);
@@ -161,10 +163,13 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         }
     }
 
-    /// The error is about the share's first message, which therefore waits here. If the error concerns only that key,
-    /// the other tasks go on. In an outage, all of them end up here, and each tries once a second.
+    /// The share's first message waits here, so that another key gets the next try. If that succeeds, the error has
+    /// concerned only this message, and the others go on.
     async fn pause_after_failure(&self, share: &mut Share, error: &Error) {
-        self.change(|state| state.keep(share, 1));
+        self.change(|state| {
+            state.is_failing = true;
+            state.keep(share, 1);
+        });
         self.warn_once_a_second(error);
         self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
     }
@@ -172,10 +177,11 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
     /// A refusal is worth a warning only if the other tasks do not get the work done either.
     async fn pause_after_refusal(&self, share: &mut Share, error: &Error) {
         self.change(|state| state.keep(share, 0));
-        self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
-        let is_stuck =
-            |state: &State<R>| self.shares_due(state) > 0 && state.finished_at.elapsed() >= PAUSE;
-        if is_stuck(&lock(&self.state)) {
+        let paused = self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
+        let is_stuck = |state: &State<R>| {
+            state.queue.count_ready() > 0 && state.finished_at.elapsed() >= PAUSE
+        };
+        if paused.is_some() && is_stuck(&lock(&self.state)) {
             self.warn_once_a_second(error);
         }
     }

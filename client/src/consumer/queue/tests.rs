@@ -88,9 +88,10 @@ impl World {
         let oldest_ready = waiting.find(|&it| self.may_run(it, State::Finished));
         drop(waiting);
 
-        let available = self.queue.count_available(most);
-        let share = self.queue.take(most);
-        assert!(share.len() == available && available <= most);
+        let enough = self.random.usize(1..=most);
+        let can_fill = self.queue.can_fill(enough);
+        let share = self.queue.take(Size { enough, most });
+        assert!(share.len() <= most && can_fill == (share.len() >= enough));
         assert!(share.is_sorted());
         assert_eq!(share.first().map(|it| it.0), oldest_ready, "progress");
         for (number, message) in share {
@@ -103,7 +104,7 @@ impl World {
             self.model[it].2 == State::Waiting && self.may_run(it, State::TakenBy(task))
         };
         assert!(
-            available == most || !self.unfinished().any(could_join),
+            can_fill || !self.unfinished().any(could_join),
             "a short share"
         );
     }
@@ -140,6 +141,8 @@ impl World {
             && self.model.len() - self.acknowledged - unfinished < LIMITS.unacknowledged;
         assert_eq!(self.queue.has_room(), has_room, "bounds");
         assert_eq!(self.queue.count_unfinished(), unfinished);
+        let taken: usize = self.shares.iter().map(VecDeque::len).sum();
+        assert_eq!(self.queue.count_taken(), taken);
     }
 
     /// Task 0 is slow, so that finished messages pile up behind its share.
@@ -186,14 +189,18 @@ fn random_histories_keep_order_bounds_progress_and_offsets() {
 }
 
 #[test]
-fn a_share_leaves_other_contexts_to_other_tasks() {
+fn a_share_takes_whole_contexts_and_leaves_the_others() {
     let mut queue = Queue::new(LIMITS);
-    let arrivals = "abcabcabc".chars().map(|it| Arrival {
+    let arrivals = "abcabcabcddddddd".chars().map(|it| Arrival {
         message: it,
         keys: vec![Key::Context(it.into())],
         bytes: 0,
     });
     queue.add_poll(arrivals, ());
-    let mut take = || String::from_iter(queue.take(4).into_iter().map(|it| it.1));
-    assert_eq!([take(), take(), take()], ["abaa", "ccc", ""]);
+    let size = Size { enough: 2, most: 5 };
+    let mut take = || String::from_iter(queue.take(size).into_iter().map(|it| it.1));
+    assert_eq!(
+        [take(), take(), take(), take(), take()],
+        ["aaa", "bbb", "ccc", "ddddd", ""]
+    );
 }

@@ -50,6 +50,9 @@ fn follow(language: Language) {
     an_outage_has_one_warning_a_second(world);
     the_stop_does_not_work_off_the_queue(world);
     a_slow_list_holds_back_no_later_list(world, language);
+    if language != Language::Node {
+        a_fatal_error_outlives_the_shutdown_timeout(world, language);
+    }
     reading_stops_at_the_bound(world, language);
 }
 
@@ -157,13 +160,19 @@ fn a_rebalance_neither_stalls_nor_repeats_a_handler(world: &mut World) {
     assert!(world.instances.remove(1).stop().success());
 }
 
+/// Each of the four tasks may meet the outage once, and logs its message. After that, the loop tries once a second.
 fn an_outage_has_one_warning_a_second(world: &mut World) {
     const WARNING: &str = "will be repeated";
     let (start, before) = (Instant::now(), world.instances[0].log());
     faults::set_read_only(world, true);
     send_others(world, "outage", 20);
-    world.wait_for_log(WARNING, before.matches(WARNING).count() + 3);
-    assert!(start.elapsed() >= Duration::from_millis(1900));
+    world.wait_for_log(WARNING, before.matches(WARNING).count() + 4);
+    let log = world.instances[0].log();
+    let seconds = start.elapsed().as_secs() as usize;
+    let failures = log[before.len()..]
+        .lines()
+        .filter(|it| it.contains("outage") && it.contains("-0"));
+    assert!(seconds >= 2 && failures.count() <= 4 + seconds + 1);
     faults::set_read_only(world, false);
     world.settle();
     wait_for_others(world, "outage", 20);
@@ -211,6 +220,23 @@ fn a_slow_list_holds_back_no_later_list(world: &mut World, language: Language) {
     world.settle();
     expect_order(world);
     assert!(world.instances.remove(0).stop().success());
+}
+
+/// A second member with the same static id is a fatal error for the first, whose handler outlasts the timeout.
+fn a_fatal_error_outlives_the_shutdown_timeout(world: &mut World, language: Language) {
+    let mut options = language.hasty_options();
+    options["group.instance.id"] = "twice".into();
+    (world.example, world.settings.options) = (Example::Edited(language), Some(options));
+    let holder = lock(world);
+    send_slow(world, "fenced", 0);
+    world.start_instance();
+    world.wait_until_blocked_by(&holder);
+    world.start_instance();
+    assert!(!world.instances.remove(0).wait().success());
+    drop(holder);
+    world.settle();
+    // It would keep its partitions until the session's timeout, so the next member takes its place.
+    world.instances.clear();
 }
 
 /// Nothing shows that a loop has stopped reading, so this gives a wrong one a second to reach the last record.
