@@ -71,7 +71,7 @@ impl Entry {
         }
     }
 
-    /// Returns the name, or `None` for the entry that all further names share.
+    /// Returns the name, or `None` for the entry that all names share once the table is full.
     pub fn name(&self) -> Option<String> {
         (self.kind != UNUSED).then(|| String::from_utf8_lossy(self.name_of()).into_owned())
     }

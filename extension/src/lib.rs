@@ -1,9 +1,14 @@
-//! The compiled part of sequential_inbox.
+//! The compiled part of sequential_inbox, a transactional inbox for PostgreSQL.
 //!
-//! The inbox is complete in SQL, in the folder `sql`. This library makes the frequent calls faster,
-//! and does what SQL cannot do: it looks at uncommitted rows, counts in shared memory, and runs a
-//! background worker. The layers are those of the SQL: calls go from `api` through `ordering` and
-//! `claims` to `base`, never back.
+//! All rules of the inbox are written in SQL, in the folder `sql`, and also work without this
+//! library. The library makes the frequent calls faster: `inbox_claim`, `inbox_take` and
+//! `inbox_receive` each have a fast path here for the common case, and call SQL for all others.
+//! `inbox_fail` has no compiled version, and is in `sql/lower/failures.sql`. The library also does
+//! what SQL cannot do: it looks at uncommitted rows, counts in shared memory, and runs a background
+//! worker.
+//!
+//! Begin with `api/claims.rs`, which has `inbox_claim`. The layers are those of the SQL: calls go
+//! from `api` through `ordering` and `claims` to `base`, never back.
 
 #![allow(
     long_running_const_eval,

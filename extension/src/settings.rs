@@ -1,8 +1,9 @@
 //! The extension's parameters, `sequential_inbox.*`.
 //!
 //! A superuser changes them with SET for a session, and with ALTER DATABASE or ALTER SYSTEM
-//! permanently. Four of them are usually not set: then the table `inbox_setting` has the value, and
-//! SHOW returns the built-in default.
+//! permanently. `claim_retention`, `dead_letter_retention`, `notify` and `rotation_lock_timeout`
+//! are usually not set. The table `inbox_setting` then has the value that applies, although SHOW
+//! returns the built-in default.
 
 use std::borrow::Cow;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
@@ -25,7 +26,9 @@ static HOUSEKEEPING_BATCH_SIZE: GucSetting<i32> = GucSetting::<i32>::new(1000);
 static HOUSEKEEPING_DATABASES: GucSetting<Option<CString>> =
     GucSetting::<Option<CString>>::new(Some(c""));
 static HOUSEKEEPING_INTERVAL: GucSetting<i32> = GucSetting::<i32>::new(60_000);
-/// The default is spelled "false", because an `inbox.sql` on the same server would take "off" for an explicit SET.
+/// The default is spelled "false" instead of "off". An installation of `inbox.sql` on the same
+/// server reads this parameter as text, and would take "off" to mean that the session has turned
+/// its notifications off.
 static NOTIFY: GucSetting<Option<CString>> = GucSetting::<Option<CString>>::new(Some(c"false"));
 static ROTATION_LOCK_TIMEOUT: GucSetting<i32> = GucSetting::<i32>::new(100);
 static TRACK: GucSetting<bool> = GucSetting::<bool>::new(true);

@@ -108,7 +108,8 @@ fn run_round() -> bool {
     true
 }
 
-/// Only a worker can write `inbox_settings.last_error`, so the log is the one place for this.
+/// Logs that no worker could be started. The launcher is connected to no database, so it cannot
+/// store this in `inbox_settings.last_error`.
 fn warn_of_no_slot(skipped: usize) {
     ErrorReport::new(
         PgSqlErrorCode::ERRCODE_CONFIGURATION_LIMIT_EXCEEDED,

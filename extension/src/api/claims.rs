@@ -1,4 +1,10 @@
-//! `inbox_claim` and its variants. `sql/lower/claims.sql` has the same steps in SQL.
+//! `inbox_claim` and its variants. A claim is a unique row that remembers a message id, and commits
+//! together with the caller's work. `sql/lower/claims.sql` has the same steps in SQL, and handles
+//! every call for which the fast paths here do not apply.
+//!
+//! `inbox_fail`, which stores a message as FAILED and deletes its claim, has no compiled version,
+//! and is in `sql/lower/failures.sql`. The number that ends a symbol, as in `inbox_claim_plain_5`,
+//! is the version of its contract with the SQL script: see `sql/extension/compiled.sql`.
 
 use std::time::Duration;
 
@@ -61,7 +67,8 @@ fn fast_sequenced(db: &Db, message_type: &str, id: &str, instance: i64) -> Fast<
     Ok(is_claimed)
 }
 
-/// Returns one value for each id. A repeated id is claimed once.
+/// Claims a batch for a plain consumer, and returns for each id whether it was new. If an id is
+/// repeated, only its first occurrence can be true.
 fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<&Array<&str>>) -> Fast<Vec<bool>> {
     let (consumer, ids) = consumer.zip(ids).ok_or(UseSql)?;
     require((1..=BATCH).contains(&ids.len()))?;
@@ -77,7 +84,8 @@ fn fast_batch(db: &Db, consumer: Option<&str>, ids: Option<&Array<&str>>) -> Fas
 
 impl ClaimOwner {
     fn claim(self, db: &Db, name: Option<&str>, id: Option<&str>) -> bool {
-        // The fast path of a plain consumer counts its wait itself.
+        // If another transaction has the claim, time the wait for `inbox_stat`. For a plain
+        // consumer, `store::claim_plain` does that itself.
         let _wait = Wait::begin_if(Kind::Sequence, name.unwrap_or_default(), || {
             matches!(self, Self::Instance(_)) && self.is_in_flight(db, name, id)
         });
@@ -97,7 +105,7 @@ impl ClaimOwner {
         rows.get(0, 0) == Some(true)
     }
 
-    /// Counts the result of a claim, and returns it.
+    /// Counts the result of a claim in `inbox_stat`, and returns it.
     pub fn counted(self, name: Option<&str>, is_claimed: bool) -> bool {
         let counter = if is_claimed {
             Counter::Claimed
@@ -108,8 +116,8 @@ impl ClaimOwner {
         is_claimed
     }
 
-    /// Runs `claim`, and counts and returns the answer: `in_flight` if `claim` returns `None` or has to wait for a
-    /// lock.
+    /// Runs `claim` without waiting for a lock, and counts and returns the answer of
+    /// `inbox_try_claim`. That is `in_flight` if `claim` returns `None` or would have to wait.
     pub fn without_waiting(
         self,
         db: &Db,
@@ -117,7 +125,7 @@ impl ClaimOwner {
         claim: impl FnOnce() -> Option<bool>,
     ) -> &'static str {
         db.use_spi();
-        // A lock timeout of 1 ms is the shortest.
+        // 1 ms is the shortest lock timeout, because 0 turns the timeout off.
         let (counter, answer) = match with_lock_timeout(Duration::from_millis(1), claim) {
             Some(true) => (Counter::Claimed, "claimed"),
             Some(false) => (Counter::Duplicate, "duplicate"),

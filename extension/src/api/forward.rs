@@ -1,9 +1,10 @@
 //! Exports functions that try a fast path, and otherwise call their SQL implementation directly: without a statement,
 //! and without decoding the arguments.
 //!
-//! An error of the SQL function must reach the client whole, but one that Rust catches loses its context and its
-//! constraint name. The error therefore longjmps over the Rust frames, which must own nothing. Only this module has
-//! such frames, because the fast path has returned before SQL begins.
+//! An error of the SQL function must reach the client unchanged. If Rust caught it and raised it
+//! again, it would lose its context and its constraint name. The error is therefore left to longjmp
+//! over the Rust frames. That runs no destructors, so these frames must own nothing. Only this
+//! module has such frames, because the fast path has returned before SQL begins.
 
 use std::ffi::CStr;
 use std::ptr;
@@ -15,8 +16,10 @@ use crate::base::Fast;
 use crate::base::call::Call;
 use crate::statistics;
 
-/// Exports the C function `$symbol`. It calls the SQL function `$sql` unless the fast path returns a result. `$sql` has the same schema,
-/// arguments and result as the function that the scripts declare with this symbol, and the fast path relies on these, too.
+/// Exports the C function `$symbol`. It calls `$fast_path`, and if that returns no result, the SQL
+/// function `$sql`. The install script declares a function with this symbol. `$sql` must have the
+/// same schema, arguments and result as that function, and the fast path relies on those types,
+/// too.
 macro_rules! forwarding_function {
     ($symbol:literal, $fast_path:path, $sql:literal) => {
         const _: () = {

@@ -1,4 +1,6 @@
-//! Fast lookups that the SQL functions call. The statements here are the fallback for a table that a DBA has altered.
+//! Fast lookups that the SQL functions call. They read the indexes directly. If a DBA has altered a
+//! table so that this is not possible, they fall back to a statement, or leave the answer to their
+//! SQL caller.
 
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 use pgrx::prelude::*;

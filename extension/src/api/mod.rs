@@ -1,4 +1,8 @@
-//! The functions that `sql/extension/compiled.sql` declares. Each one tries its fast path, and otherwise calls SQL.
+//! The functions that `sql/extension/compiled.sql` declares. Most try a fast path for the common
+//! case, and call the function's SQL version if that does not apply.
+//!
+//! The number that ends a function's name, as in `inbox_claim_plain_5`, is the version of its
+//! contract with the SQL script: see `sql/extension/compiled.sql`.
 
 mod claims;
 mod forward;

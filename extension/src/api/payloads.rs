@@ -1,4 +1,6 @@
-//! The defaults of the payload arguments, and payloads as text.
+//! The default values of the arguments `payload` and `payload_text`, which mean "not passed", and
+//! the conversion of payloads to text. NULL cannot be the default, because a NULL payload is a
+//! tombstone. The values must equal those of the SQL versions in `sql/protocol/delivery.sql`.
 
 use pgrx::prelude::*;
 

@@ -1,4 +1,6 @@
-//! `inbox_receive`. It bypasses `#[pg_extern]`, so that a call can be passed on to SQL without decoding its payload.
+//! `inbox_receive`, for a new message that arrives in order. `_inbox_receive()` gets every other
+//! call. The function is exported without `#[pg_extern]`, so that such a call can be passed on to
+//! SQL without decoding its payload.
 
 use std::ptr;
 

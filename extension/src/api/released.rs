@@ -1,6 +1,8 @@
-//! The symbols that only released scripts call, between the installation of this library and ALTER EXTENSION ... UPDATE.
+//! The symbols that only the SQL scripts of older releases call. A database still uses such a
+//! script after this library was installed, until somebody runs ALTER EXTENSION ... UPDATE.
 //!
-//! They have no fast path: each script has all its rules in SQL.
+//! These functions have no fast path. They call the SQL of the old script, which has all the rules
+//! of its version.
 
 use pgrx::PgSqlErrorCode;
 use pgrx::prelude::*;
@@ -15,8 +17,8 @@ use crate::claims::store::check_unique_keys;
 use crate::ordering::instances::Instances;
 use crate::statistics::inbox_count_6;
 
-/// Opens the database after checking the claim tables: without a unique key, the SQL of 0.3.0 and 0.4.0 would grant
-/// every claim.
+/// Opens the database after checking that the claim tables have their unique keys. The SQL of 0.3.0
+/// and 0.4.0 does not check that, and without a key would claim every duplicate again.
 fn checked(call: Call<'_>) -> Db {
     let db = Db::of(call);
     check_unique_keys(&db);

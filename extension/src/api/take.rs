@@ -1,5 +1,6 @@
-//! `inbox_take`, for a new message that may run now, and for the head of a line. `sql/protocol/ordinary.sql` is its twin, and
-//! `_inbox_take_message()` gets every other call.
+//! `inbox_take`, for a new message that may run now, and for a stored message that is next in its
+//! context. `_inbox_take_message()` gets every other call. `sql/protocol/ordinary.sql` is the same
+//! shortcut in SQL.
 
 use pgrx::fcinfo::{pg_getarg, pg_getarg_datum};
 use pgrx::prelude::*;
@@ -104,8 +105,9 @@ unsafe fn take(call: Call<'_>) -> Fast<pg_sys::Datum> {
 }
 
 impl Delivery<'_> {
-    /// Takes a stored message that is the head of its line, which needs no payload. Falls back to SQL if two payloads
-    /// must be compared, or if the stored position differs, since a different message may be reusing the id.
+    /// Takes a stored message that is the first READY one of its context. That needs no payload.
+    /// Falls back to SQL if both payload arguments were passed and must be compared, or if the
+    /// stored position differs, since a different message may be reusing the id.
     fn take_head(&self, db: &Db) -> Fast<()> {
         let (consumer, id) = simple_key(self.consumer, self.id)?;
         let (_, context) = valid_key(self.consumer, self.context)?;

@@ -1,5 +1,6 @@
-//! Counts waits for `inbox_stat` when SQL does the work. Just before SQL runs, these functions check which of its
-//! messages another transaction holds.
+//! Counts waits for `inbox_stat` in the calls that SQL handles. SQL cannot see that it waits for a
+//! lock. So just before SQL runs, these functions check which of its messages another transaction
+//! holds, and start a timer for those.
 
 use std::collections::BTreeMap;
 

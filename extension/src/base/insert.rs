@@ -1,4 +1,4 @@
-//! Inserts rows without a statement.
+//! Inserts claims directly into a table and its indexes, which is faster than an INSERT statement.
 //!
 //! Takes the steps of `ExecInsert` in PostgreSQL's `nodeModifyTable.c` for `ON CONFLICT DO NOTHING`.
 //! Waiting for other transactions, and everything that is unusual, is left to a statement.
@@ -51,7 +51,9 @@ impl Inserter {
     /// may have the same key, or if `is_wanted` returns false. A refused insert leaves a dead row, so look for the key
     /// first. Foreign keys are not checked.
     ///
-    /// Nobody else can insert the key while `is_wanted` runs. If it returns false, nobody has to wait for this transaction.
+    /// `is_wanted` is the caller's last check. It runs when the key is already in the index, so no
+    /// other transaction can insert the key meanwhile. If it returns false, the row is removed at
+    /// once, and unlike after a DELETE, nobody has to wait for this transaction to end.
     pub fn insert(&self, key: [&str; 2], others: &[Value], is_wanted: impl Fn() -> bool) -> bool {
         let values = key.map(value).into_iter().chain(others.iter().copied());
         self.check(values.clone());

@@ -1,4 +1,5 @@
-//! Access to Postgres: statements, and tables without a statement.
+//! Access to Postgres: running SQL statements, and the faster way of reading and writing tables
+//! directly, without a statement.
 
 pub mod call;
 pub mod insert;

@@ -28,7 +28,8 @@ pub enum Key<'a> {
     Bytes(&'a [u8]),
 }
 
-/// A table with the expected shape, opened for lookups. An `index` argument is a subscript into the shape's `indexes`.
+/// A table that is opened for lookups, after checking that it has the columns and indexes that its
+/// [`Shape`] expects. An `index` argument is a subscript into the shape's `indexes`.
 pub struct Table {
     pub(super) table: pg_sys::Relation,
     pub(super) layout: Rc<Layout>,

@@ -1,4 +1,5 @@
-//! Validates a table against its expected shape. This is the only way in which the library finds a table or an index.
+//! Checks that a table has the columns and indexes that the library expects: its shape, from
+//! `tables.rs`. This is the only way in which the library finds a table or an index.
 //!
 //! A DBA can change any table. The executor adapts to that, but direct access would read the wrong bytes, or miss claims. A table is
 //! therefore validated while it is locked, and again whenever Postgres has invalidated its entry in the relation cache.
@@ -25,7 +26,8 @@ pub struct Layout {
     columns: Vec<AttrNumber>,
     /// Parallel to `shape.indexes`.
     pub indexes: Vec<Oid>,
-    /// An index was built over updated rows, and lacks the versions that an older snapshot sees.
+    /// Whether an index was built over updated rows, and so lacks row versions that an older
+    /// snapshot sees (`pg_index.indcheckxmin`).
     needs_new_snapshot: bool,
     /// Whether rows can be inserted without the executor: INSERT would only write the row, and one entry into each of
     /// `indexes`.
@@ -41,7 +43,7 @@ impl Layout {
     }
 }
 
-/// The result of a validation. A table without a layout is not valid.
+/// The cached result of a validation. `layout` is `None` if the table does not match its shape.
 #[derive(Clone)]
 struct Verdict {
     key: (*const Shape, Oid),
@@ -151,7 +153,8 @@ fn inspect(db: &Db, shape: &'static Shape, id: Oid) -> Option<Layout> {
     })
 }
 
-/// A missing key is an error, not a fallback to SQL, because the scripts before 0.5.0 would grant every claim.
+/// A missing unique key is an error, not a reason to fall back to SQL. The scripts before 0.5.0 do
+/// not check the key, and would claim every duplicate again.
 fn raise_missing_key(shape: &Shape) -> ! {
     raise(
         PgSqlErrorCode::ERRCODE_OBJECT_NOT_IN_PREREQUISITE_STATE,
@@ -186,8 +189,9 @@ fn compares_bytes(collation: Oid) -> bool {
     collation == pg_sys::InvalidOid || unsafe { pg_sys::get_collation_isdeterministic(collation) }
 }
 
-/// Whether nobody has added a column, or changed a type, a default or NOT NULL. Further `jsonb` columns stay NULL, and do no harm:
-/// the claims of instances have `attributes` since 0.7.0, and lack them with older scripts.
+/// Whether nobody has added a column, or changed a type, a default or NOT NULL. Further `jsonb`
+/// columns are allowed, and stay NULL in new rows. That is for
+/// `sequential_inbox_idempotence.attributes`, which exists since 0.7.0, but not with older scripts.
 fn has_original_columns(table: &PgRelation, shape: &Shape, claims: &Claims) -> bool {
     let columns = table.tuple_desc();
     // SAFETY: the table has the column. The node is only cast after its tag was checked.

@@ -1,9 +1,9 @@
 //! Runs SQL on behalf of the extension's functions.
 //!
-//! Statements are prepared once in a session. `{s}` stands for the schema of the extension.
-//! Functions that users call name every object with its schema and use no operators, so that
-//! nothing in the caller's search_path can take part. Functions that only SQL functions of the
-//! extension call run with their safe search_path.
+//! Statements are prepared once in a session. `{s}` stands for the schema of the extension. A
+//! statement that can run with a user's search_path names the schema of every object and operator,
+//! so that no object of that user can take their place. Functions that only the extension's SQL
+//! functions call run with the safe search_path of those.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

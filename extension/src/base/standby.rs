@@ -1,4 +1,7 @@
-//! The twin of `sql/base/standby.sql`, which explains why a duplicate waits for the synchronous standby.
+//! Makes the COMMIT of a duplicate wait for the synchronous standby. Postgres only waits if a
+//! transaction has an id and has written WAL, and a duplicate writes nothing. Its message could
+//! then be acknowledged before the standby has the original, and be lost in a failover.
+//! `sql/base/standby.sql` does the same in SQL.
 
 use pgrx::pg_sys;
 

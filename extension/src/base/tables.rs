@@ -164,8 +164,8 @@ const fn ring_claims(name: &'static CStr) -> Shape {
     }
 }
 
-/// The claim names in each packed run. Scripts before 0.10.0 lack the column `names`, so the search falls back to their
-/// SQL.
+/// The claim names, that is, the consumers and types, in each run of packed claims. Scripts before
+/// 0.10.0 lack the column `names`, so with them the search falls back to SQL.
 pub static RUN_NAMES: Shape = Shape {
     name: c"inbox_claim_run",
     columns: &[(c"id", INT4OID), (c"names", TEXTARRAYOID)],

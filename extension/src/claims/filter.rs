@@ -1,4 +1,6 @@
-//! Says quickly that a message has no claim in the sealed tables of the ring. `sql/extension/filter.sql` makes this filter.
+//! Finds out quickly that a message has no claim in the two sealed tables of the ring, the ones
+//! that take no new claims. The filter has a short hash of each of their claims, and
+//! `sql/extension/filter.sql` builds it.
 
 use pgrx::pg_sys;
 

@@ -1,4 +1,5 @@
-//! Claims, as in `sql/claims`. The other layers only see `store`.
+//! Claims: the unique rows that remember message ids. This repeats the common cases of
+//! `sql/claims`. The other layers only see `store`.
 
 mod filter;
 mod new;

@@ -10,7 +10,9 @@ use crate::base::tables::INSTANCE_CLAIMS;
 use crate::base::value::value;
 use crate::base::{Fast, UseSql, require};
 
-/// A message that has no sealed or packed claim. This transaction holds the gate of the ring, so none can appear.
+/// A message that has no claim in the ring's older, sealed tables, and no packed claim. If its
+/// claim can be in the ring, this transaction has locked `inbox_claim_ring` against rotation, so no
+/// such claim can appear.
 pub struct NewClaim<'a> {
     db: &'a Db,
     home: Home,
@@ -78,8 +80,9 @@ impl<'a> NewClaim<'a> {
             let claims = Inserter::open(db, &INSTANCE_CLAIMS)?;
             return require(claims.insert([name, id], &[value(instance), now, now], is_wanted));
         };
-        // A delivery without a context takes both the plain name and the stream's name, so it has either committed by
-        // now, or will wait for this claim.
+        // A concurrent delivery of this message without a context claims it under the plain name,
+        // and also takes the stream's name. So it has either committed by now, and this check finds
+        // it, or it will wait for this claim.
         let is_plain = || self.may_be_plain && ring.is_current(name, id);
         require(ring.insert_new(ring_name, &[id], || !is_plain() && is_wanted()) == 1)
     }

@@ -1,4 +1,8 @@
 //! Looks up packed claims, at READ COMMITTED. `sql/claims/packed.sql` has the same steps in SQL.
+//!
+//! A packed claim is the hash that housekeeping keeps of an old claim. The hashes are in runs, each
+//! with a table of its own, whose rows are called pages. To "give a claim back" is to delete it,
+//! which for a packed claim means a row in `inbox_claim_returned`.
 
 use std::cell::OnceCell;
 

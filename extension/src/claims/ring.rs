@@ -1,5 +1,8 @@
-//! The ring of tables with the claims of plain consumers and streams, at READ COMMITTED. `sql/ring.md` explains the protocol, and
-//! `sql/claims/ring.sql` has the same steps in SQL.
+//! The ring of three tables with the claims of plain consumers and streams, at READ COMMITTED. New
+//! claims go into the current table, and the other two are sealed. A rotation empties the oldest
+//! table, and makes it the current one. To "give a claim back" is to delete it, so that its message
+//! can run again. `sql/ring.md` explains the protocol, and `sql/claims/ring.sql` has the same steps
+//! in SQL.
 
 use std::cell::{Cell, OnceCell};
 

@@ -1,4 +1,5 @@
-//! Caches the claim names of the packed runs. Decoding long lists would cost several times as much as the rest of a take.
+//! Caches the claim names of each run of packed claims: the consumers and types that have claims in
+//! it. Decoding long lists each time would cost several times as much as the rest of `inbox_take`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,6 @@
-//! Only this module knows where a claim lives. `sql/claims/store.sql` has the rules.
+//! Only this module knows where a claim lives. The claims of plain consumers and streams are in the
+//! ring of claim tables, and those of sequences that end are in `sequential_inbox_idempotence`.
+//! `sql/claims/store.sql` has the rules.
 
 use std::collections::HashSet;
 
@@ -125,7 +127,8 @@ impl<'a> Sequenced<'a> {
         self.table.read(BY_INSTANCE, key, processed_at).is_some()
     }
 
-    /// Claims a message whose home is its instance. Waits while another transaction has it. Returns false for a duplicate.
+    /// Claims a message in `sequential_inbox_idempotence`. Waits while another transaction has the
+    /// claim. Returns false for a duplicate.
     pub fn claim(&self, message_type: &str, id: &str, instance: i64) -> bool {
         let values = [value(message_type), value(id), value(instance)];
         self.db.execute(&INSERT, &values).len() == 1

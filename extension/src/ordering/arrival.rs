@@ -4,15 +4,18 @@ use super::{Declaration, Inbox, Message};
 use crate::base::{Fast, require};
 use crate::claims::store::Home;
 
-/// Claims the message if nothing of its context is in line.
+/// Claims the message if its context has no line, that is, no stored messages that it must wait
+/// for.
 pub(super) fn receive(
     inbox: &Inbox<'_>,
     declared: &Declaration,
     message: &Message<'_>,
 ) -> Fast<()> {
     let state = || inbox.instances.state(&declared.sequence, message.context);
-    // Another transaction may move an INCOMING message into the line, which opens the instance. If that commits between
-    // the first two lookups, both miss the message, so the state is read again.
+    // A context has a line if its instance is open, or has an INCOMING message: one that was stored
+    // without the instance's lock. Another transaction may turn that message into a READY one, and
+    // open the instance. If that commits between the first two lookups, both miss the message, so
+    // the state is read again.
     let has_line = || {
         state().is_some_and(|(instance, is_open)| {
             is_open

@@ -112,7 +112,8 @@ pub fn has_former_name(
 ) -> Fast<bool> {
     let former = Table::open(db, &FORMER_TYPES)?;
     let key = |message_type| [Key::Text(consumer), Key::Text(message_type)];
-    // A row alone does not prove a former name, because each redeclaration also records the types that stay.
+    // With a declaration, a row alone does not prove that there is another name, because a
+    // redeclaration can also record types that stay.
     Ok(match declared {
         None => former.contains(BY_KEY, [Key::Text(consumer)]),
         Some(declared) if declared.is_untyped => {

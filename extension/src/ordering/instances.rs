@@ -1,4 +1,5 @@
-//! Sequence instances: finding, creating and locking them.
+//! Finding, creating and locking sequence instances. An instance is the row that holds the state of
+//! one context in one sequence.
 
 use pgrx::pg_sys;
 use pgrx::pg_sys::BuiltinOid::{BOOLOID, INT8OID, INTERVALOID, TEXTOID};
@@ -97,8 +98,9 @@ impl<'a> Instances<'a> {
             .ok_or(UseSql)
     }
 
-    /// Locks an instance, as `_inbox_lock_instance()` does, if it is open and still at this position. Moves it to the next one, if it
-    /// has positions.
+    /// Locks an instance with an UPDATE, as `_inbox_lock_instance()` does, and advances its next
+    /// position if it has one. Falls back to SQL unless the instance is open, is still at this
+    /// position, and has processed no later one.
     pub fn lock_and_advance(&self, instance: i64, position: Option<i64>) -> Fast<()> {
         let values = [value(instance), value(position)];
         require(self.db.execute(&LOCK_INSTANCE, &values).len() == 1)

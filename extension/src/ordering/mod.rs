@@ -1,5 +1,5 @@
-//! Receives a message that arrives in order. Each ordering repeats that one case of its file in `sql/ordering`, and leaves
-//! all others to SQL.
+//! The fast path for a new message that arrives in order, and so can run at once. Each ordering
+//! repeats only that case of its file in `sql/ordering`, and leaves all others to SQL.
 
 mod arrival;
 pub mod conditions;
@@ -27,8 +27,8 @@ pub struct Message<'a> {
     pub may_be_plain: bool,
 }
 
-/// The tables needed to receive a message. All are opened before anything is written, because SQL cannot take over
-/// after the claim.
+/// The tables needed to receive a message. Opening a table can fail and leave the call to SQL, so
+/// all are opened before anything is written: after the claim, SQL could not take over.
 pub struct Inbox<'a> {
     db: &'a Db,
     instances: Instances<'a>,

@@ -1,4 +1,4 @@
-//! Stored messages.
+//! Looks up records: the rows of stored messages in `sequenced_message`.
 
 use pgrx::pg_sys::BuiltinOid::{INT8OID, TEXTOID};
 
@@ -62,7 +62,8 @@ impl<'a> Records<'a> {
         }
     }
 
-    /// Lets SQL take a message if it is the head of its line. The caller has locked the declarations.
+    /// Lets SQL take a stored message if it is the first READY one of its context. The caller has
+    /// locked the declarations.
     pub fn take_head(&self, sequence: &str, context: &str, name: &str, id: &str) -> bool {
         let arguments = [sequence, context, name, id].map(value);
         self.db.execute(&TAKE_HEAD, &arguments).len() == 1
