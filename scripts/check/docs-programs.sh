@@ -18,7 +18,8 @@ on_database postgres --command="CREATE ROLE $name LOGIN" --command="CREATE DATAB
 trap clean_up EXIT
 export DATABASE_URL="postgres:///$name?host=$PGHOST&port=$PGPORT&user=$name"
 ln -s "$root" "$folder/sequential_inbox"
-page_code README.md text | grep '^psql ' | (cd "$folder" && bash -e >/dev/null)
+mkdir "$folder/project"
+grep '^psql ' README.md | (cd "$folder/project" && bash -e >/dev/null)
 
 # shellcheck disable=SC2016 # the backticks are Markdown
 sed -n '/^```sql$/,/^```$/ { /^```/!p }' README.md | on_database "$DATABASE_URL" --output=/dev/null

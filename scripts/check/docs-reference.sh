@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Compares docs/reference.md with the catalog: signatures of functions, names of views and tables, settings, and the
-# functions of each access. Compares docs/metrics.md with inbox_metrics(): name, type and unit. The server is the one that
-# PGHOST, PGPORT and PGUSER (a superuser) name, or a new one. It must preload the library.
+# Compares docs/reference.md with the catalog: signatures of functions, names of views and tables, the columns of
+# inbox_messages, settings, and the functions of each access. sql/internals.md lists the internal tables. Compares
+# docs/metrics.md with inbox_metrics(): name, type and unit. The server is the one that PGHOST, PGPORT and PGUSER (a
+# superuser) name, or a new one. It must preload the library.
 
 . "$(dirname "$0")/../lib/common.sh"
 # shellcheck disable=SC2034 # used by on-server.sh
@@ -37,6 +38,9 @@ WHERE c.relnamespace = 'public'::regnamespace AND c.relkind IN ('r', 'v') AND c.
 SELECT CASE relkind WHEN 'v' THEN 'Views' ELSE 'Tables' END, relname FROM pg_class
 WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'v') AND relname !~ '^_|^inbox_claim_[12]$|^inbox_packed_[1-9]'
     AND concat(obj_description(oid, 'pg_class')) !~ '^deprecated';
+
+SELECT 'inbox_messages', concat_ws(' ', attname, atttypid::regtype) FROM pg_attribute
+WHERE attrelid = 'inbox_messages'::regclass;
 
 SELECT 'Settings', concat_ws(' ', name, value) FROM inbox_setting;
 SELECT 'Parameters', concat_ws(' ', name, nullif(current_setting(name), '')) FROM pg_settings
@@ -86,7 +90,7 @@ on_page() {
             sub(/ +$/, "", text)
             print heading ": " text
         }
-    ' docs/reference.md docs/metrics.md
+    ' docs/reference.md docs/metrics.md <(sed -n '/^## Tables$/,/^## /p' sql/internals.md)
 }
 
 documented=$(on_page | sort)

@@ -9,11 +9,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The Rust blocks of each page become one file.
-const PROGRAMS: [(&str, &str); 3] = [
-    ("readme.rs", include_str!("../../../README.md")),
-    ("conditions.rs", include_str!("../../../docs/sequences.md")),
-    ("front_page.rs", include_str!("../../../client/README.md")),
+const README: &str = include_str!("../../../README.md");
+const ORDERING: &str = include_str!("../../../docs/sequences.md");
+
+const FRONT_PAGE: &str = include_str!("../../../client/README.md");
+
+/// A file, its page, and the heading after which it is the first Rust block.
+const PROGRAMS: [(&str, &str, &str); 4] = [
+    ("readme_claim.rs", README, "## Write a consumer"),
+    ("readme.rs", README, "## Add order and retries"),
+    ("positions.rs", ORDERING, "## Order by position"),
+    ("conditions.rs", ORDERING, "## Order by conditions"),
 ];
 
 /// Each `no_run` program in their rustdoc becomes an expression for its function `example`, in a file such as `inbox-1.rs`.
@@ -40,12 +46,13 @@ type Files<'a> = BTreeMap<&'a str, String>;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    for (file, page) in PROGRAMS {
-        let blocks = page.split("```rust\n").skip(1);
-        let code: String = blocks.filter_map(|it| it.split("```").next()).collect();
-        fs::write(out.join(file), code)?;
+    for (file, page, heading) in PROGRAMS {
+        let (_, section) = page.split_once(heading).ok_or(heading)?;
+        fs::write(out.join(file), rust_blocks(section).next().ok_or(heading)?)?;
     }
-    let mut blocks = PROGRAMS[0].1.split("```");
+    let front_page = String::from_iter(rust_blocks(FRONT_PAGE));
+    fs::write(out.join("front_page.rs"), front_page)?;
+    let mut blocks = README.split("```");
     let kafka = blocks.find_map(|it| it.strip_prefix("rust,no_run"));
     let kafka = kafka.ok_or("the README's lines for Kafka")?;
     fs::write(out.join("readme_kafka.rs"), format!("{{ {kafka} }}"))?;
@@ -70,6 +77,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     Ok(())
+}
+
+fn rust_blocks(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```").filter_map(|it| it.strip_prefix("rust\n"))
 }
 
 /// Removes the marks of the comment, and those of hidden lines.

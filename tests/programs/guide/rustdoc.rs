@@ -1,4 +1,5 @@
-//! Runs the programs of the crate's documentation, on an inbox that is installed as the README says.
+//! Runs the programs of the crate's documentation, and the manual's functions that have no `main`, on an inbox that is
+//! installed as the README says.
 
 #![allow(
     unused_qualifications,
@@ -10,6 +11,62 @@ use tokio::runtime::Runtime;
 use tokio_postgres::NoTls;
 
 include!(concat!(env!("OUT_DIR"), "/front_page.rs"));
+
+mod readme {
+    use inbox_test_support::{Database, cluster};
+
+    include!(concat!(env!("OUT_DIR"), "/readme_claim.rs"));
+
+    #[test]
+    fn a_failed_claim_runs_again_and_then_never() -> anyhow::Result<()> {
+        let database = Database::as_in_the_readme();
+        database.execute(super::sql_with(
+            include_str!("../../../README.md"),
+            "TABLE ledger",
+        ));
+        let url = cluster().url_of(database.name());
+        let runtime = tokio::runtime::Runtime::new()?;
+        let pool = runtime.block_on(sqlx::PgPool::connect(&url))?;
+        let message = Message::new("sent", "e8", b"{}");
+        let deliver = || runtime.block_on(async { receive(pool.begin().await?, &message).await });
+        let failures = "SELECT count(*) FROM inbox.inbox_dead_letters WHERE idempotence_id = 'e8'";
+
+        database.execute("ALTER TABLE ledger ADD CONSTRAINT closed CHECK (false)");
+        deliver()?;
+        assert_eq!(database.value::<i64>(failures), 1);
+        database.execute("ALTER TABLE ledger DROP CONSTRAINT closed");
+        deliver()?;
+        deliver()?;
+        assert_eq!(database.value::<i64>("SELECT count(*) FROM ledger"), 1);
+        assert_eq!(database.value::<i64>(failures), 0);
+        Ok(())
+    }
+}
+
+mod positions {
+    use inbox_test_support::{Database, cluster};
+
+    include!(concat!(env!("OUT_DIR"), "/positions.rs"));
+
+    #[test]
+    fn the_newer_version_wins_although_it_arrives_first() -> anyhow::Result<()> {
+        let database = Database::as_in_the_readme();
+        let page = include_str!("../../../docs/sequences.md");
+        database.execute(super::sql_with(page, "TABLE customer"));
+        let url = cluster().url_of(database.name());
+        let runtime = tokio::runtime::Runtime::new()?;
+        runtime.block_on(async { deliver(PgPool::connect(&url).await?).await })?;
+        let name = database.value::<String>("SELECT name FROM customer");
+        assert_eq!(name, "Ada King");
+        Ok(())
+    }
+}
+
+/// Returns the page's first SQL block that has this text.
+fn sql_with<'a>(page: &'a str, text: &str) -> &'a str {
+    let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("sql"));
+    blocks.find(|it| it.contains(text)).unwrap_or_default()
+}
 
 fn connect(runtime: &Runtime, database: &Database) -> anyhow::Result<tokio_postgres::Client> {
     let (client, connection) = runtime.block_on(tokio_postgres::connect(database.dsn(), NoTls))?;
