@@ -53,7 +53,8 @@ BEGIN
         ON m.kind = c.kind;
 END $$;
 
--- A name can be that of a sequence and of one of its types. A message under the name itself therefore comes alone.
+-- id1 can be the name of a sequence and also of one of its types. If a message is found under that name itself, only it
+-- is returned. Otherwise, the other types of the sequence are searched.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 text)
 RETURNS TABLE (
     kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,
@@ -76,8 +77,9 @@ COMMENT ON FUNCTION @extschema@.inbox_lookup(text, text) IS
     'returns what the inbox knows about (consumer, message id) or (message type, idempotence id); '
     'a packed claim was made between claimed_at and attributes ->> claimed_before';
 
--- Returns the type of the sequenced message that an annotation is meant for, or NULL. Messages of several types can
--- have the id. A handler then means the one that its transaction has claimed. Takes the gate.
+-- Returns the type of the sequenced message that an annotation is meant for, or NULL. If messages of several types have
+-- the id, this prefers the one that the current transaction has claimed, because the caller is then its handler. Locks
+-- inbox_claim_ring against rotation.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_annotated_type(consumer text, key text) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -111,7 +113,7 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Takes the gate, and locks the claim.
+-- Locks inbox_claim_ring, so that housekeeping cannot rotate the claim tables, and then the claim.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_annotate(consumer text, message_id text, attributes jsonb) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE

@@ -1,7 +1,7 @@
 -- Finds stored state that contradicts itself, and incomplete grants.
 
 -- Returns what looks like a contradiction. A row can be a false alarm: the functions that this calls take newer
--- snapshots, so they see the effect of messages that were processed after this has read their records.
+-- snapshots, so they can see a message as processed that was still stored when this read sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_suspects()
 RETURNS TABLE (problem text, message_type text, idempotence_id text, sequence_instance_id bigint)
 LANGUAGE plpgsql AS $$

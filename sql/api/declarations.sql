@@ -1,7 +1,8 @@
--- Declaring and dropping sequences.
+-- Declaring and dropping sequences. In this file, `known` is the stored declaration, and `declared` the new one.
 -- Access: operator.
 
--- A transaction with an older snapshot would overlook the newest instances and messages of a sequence.
+-- Raises an error above READ COMMITTED, where an old snapshot could hide the newest instances and messages of a
+-- sequence from the checks below.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_require_read_committed() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -12,8 +13,8 @@ BEGIN
     END IF;
 END $$;
 
--- Refuses a declaration under which unfinished messages could never be processed. Names the types that it removes:
--- another service may have declared them.
+-- Refuses a declaration under which unfinished messages could never be processed. If the declaration removes types, a
+-- notice names them, because another service may have declared them, and may still need them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_refuse_to_strand(
     known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
@@ -118,8 +119,8 @@ BEGIN
     END IF;
 END $$;
 
--- Applies a new retention to the first instances. All consumers wait meanwhile, so housekeeping does the others.
--- Expects the lock of declarations, and the new declaration to be written.
+-- Applies a new retention to the first 1,000 instances. All consumers wait meanwhile, so housekeeping does the others
+-- later. Expects the lock of _inbox_lock_out_consumers(), and the new declaration to be written.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_change_retention(
     known @extschema@.sequence_type, declared @extschema@.sequence_type)
 RETURNS void
@@ -137,7 +138,7 @@ BEGIN
     PERFORM @extschema@._inbox_apply_retention_from(declared, '', 1000);
 END $$;
 
--- Expects the lock of declarations.
+-- Writes a declaration and its message types. Expects the lock of _inbox_lock_out_consumers().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_write_declaration(
     known @extschema@.sequence_type, declared @extschema@.sequence_type, types @extschema@.sequence_message_type[])
 RETURNS void
@@ -145,7 +146,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
     type @extschema@.sequence_message_type;
 BEGIN
-    -- ON CONFLICT DO UPDATE would leave a lock on the new row, which _inbox_declaration() must then examine.
+    -- This is no INSERT with ON CONFLICT DO UPDATE, which would leave xmax set on the new row. At REPEATABLE READ,
+    -- _inbox_declaration() could then have to lock that row in every call.
     UPDATE @extschema@.sequence_type s SET
         retention = declared.retention, ordering = declared.ordering, on_failure = declared.on_failure,
         recording_until = declared.recording_until, expiry_grace = declared.expiry_grace,
@@ -214,12 +216,13 @@ BEGIN
             SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
             WHERE m.message_type = type AND num_nulls(m.sequence_instance_id) = 0
               AND CASE m.state WHEN 'WAITING' THEN with_waiting WHEN 'FAILED' THEN with_failures END
-              AND (m.rejected AND m.rejected_because = 'instance_ended') IS NOT TRUE);     -- it needs an operator
+              -- Leave out messages that were rejected because their instance had ended. Only an operator can help them.
+              AND (m.rejected AND m.rejected_because = 'instance_ended') IS NOT TRUE);
     END LOOP;
     RETURN instances;
 END $$;
 
--- The same for any waiting or failed message.
+-- Like _inbox_instances_with(), for all waiting and failed messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_unfinished_instances(sequence text) RETURNS bigint[]
 LANGUAGE sql AS $$ SELECT @extschema@._inbox_instances_with(sequence, NULL, true) $$;
 
@@ -249,20 +252,21 @@ BEGIN
         with_failures => known.on_failure <> declared.on_failure OR completes_sooner);
 END $$;
 
--- Takes the lock of declarations for a change: sequence_instance in SHARE ROW EXCLUSIVE mode. It waits for the
+-- Takes the lock under which declarations may change: sequence_instance in SHARE ROW EXCLUSIVE mode. It waits for the
 -- transactions that use the old declaration, and makes new ones wait until they can see the new one: see
 -- _inbox_lock_declarations().
 --
 -- That mode also waits for VACUUM, ANALYZE and REINDEX CONCURRENTLY, and every take would queue behind us for as long.
--- So this first waits for them in their own mode, which blocks no take. It must not keep that lock:
+-- So this first waits for them by taking their own mode, SHARE UPDATE EXCLUSIVE, which blocks no take. It must release
+-- that first lock again, or this could happen:
 --
 --     1. A takes a message, and so holds the table in ROW EXCLUSIVE mode.
 --     2. B keeps the first lock, and waits for A to get the second.
 --     3. A declares, too, and waits for B: a deadlock.
 --
--- VACUUM ANALYZE takes its lock twice, so this waits again while somebody else has it. That can also be another
--- declaration in this very loop, and a crowd of them would yield to each other for ever. The rounds therefore have a
--- limit: two for VACUUM ANALYZE, and some that declarations may use up before it.
+-- VACUUM ANALYZE takes its lock twice, so this waits again if another session has the first lock afterwards. But that
+-- session can also be another declaration in this very loop, and many of those would yield to each other for ever. The
+-- loop therefore ends after five rounds: two for VACUUM ANALYZE, and three that other declarations may use up.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_out_consumers() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -281,7 +285,7 @@ BEGIN
     LOCK TABLE @extschema@.sequence_instance IN SHARE ROW EXCLUSIVE MODE;
 END $$;
 
--- Takes the lock of declarations, unless nothing changes.
+-- Locks out all consumers until the transaction ends, with _inbox_lock_out_consumers(), unless nothing changes.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_declare_sequence(
     sequence_name text, retention interval DEFAULT '14 days', messages jsonb DEFAULT '[]',
     ordering text DEFAULT 'conditions', on_failure text DEFAULT 'block', recording_until timestamptz DEFAULT NULL,
@@ -330,7 +334,8 @@ BEGIN
     PERFORM @extschema@._inbox_refuse_to_strand(known, declared);
     PERFORM @extschema@._inbox_remember_types(sequence_name, known, declared);
     declared.declared_at := clock_timestamp();
-    -- Older versions have not noted their former types, so this also looks for claims.
+    -- Find out whether the ring of claim tables has claims of these types, from a time when they belonged to a stream.
+    -- sequence_former_type alone cannot tell, because older versions did not write it.
     streamed := ARRAY(SELECT f.message_type FROM @extschema@.sequence_former_type f WHERE f.was_stream);
     declared.was_stream := ordering = 'conditions' AND EXISTS (
         SELECT FROM unnest(types) AS t WHERE @extschema@._inbox_has_claims(
@@ -340,7 +345,8 @@ BEGIN
     affected := @extschema@._inbox_affected_instances(known, declared);
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i
-        WHERE i.id = ANY (affected) AND (i.name = sequence_name) IS TRUE     -- keeps the indexes on names out
+        -- IS TRUE keeps the planner from using an index on the name, which would read all instances of the sequence.
+        WHERE i.id = ANY (affected) AND (i.name = sequence_name) IS TRUE
     LOOP
         PERFORM @extschema@._inbox_reconsider(declared, instance);
     END LOOP;
@@ -348,7 +354,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_declare_sequence IS
     'declares a sequence, or replaces its declaration and releases the waiting messages that may now be processed';
 
--- Takes the lock of declarations.
+-- Locks out all consumers until the transaction ends, with _inbox_lock_out_consumers().
 CREATE OR REPLACE FUNCTION @extschema@.inbox_drop_sequence(sequence_name text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 #variable_conflict use_variable

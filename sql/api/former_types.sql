@@ -1,8 +1,10 @@
--- Former types: names under which a sequence has claimed messages, and no longer does. A delivery also looks for its id
--- under them, which is slower. So they are only noted where they are needed, and end with their claims.
+-- Former types are names under which a sequence has claimed messages, and no longer does. So that a redelivery is still
+-- recognized, each delivery also looks for its id under them, which is slower. They are therefore only noted where they
+-- are needed, and are deleted once their claims have expired.
 -- Access: operator.
 
--- Notes what a change of a declaration leaves behind. Expects the lock of declarations.
+-- Notes in sequence_former_type the names that a change of a declaration leaves behind. Expects the lock of
+-- _inbox_lock_out_consumers().
 --
 --     known      the old declaration. NULL for a new sequence, which may have been a plain consumer
 --     declared   the new one. NULL if the sequence is dropped
@@ -19,7 +21,8 @@ DECLARE
             WHERE m.message_type = sequence AND num_nulls(m.sequence_instance_id) = 1)
     END;
     used_ring    boolean := known.name IS NOT NULL AND @extschema@._inbox_ring_name(known, '') IS NOT NULL;
-    -- Then even the types that stay have claims in a place that the new declaration does not maintain.
+    -- Whether the sequence stops putting its claims into the ring of claim tables. In that case, even the types that
+    -- stay are noted, because the ring still has their older claims.
     leaves_ring  boolean := used_ring AND (declared.ordering = 'conditions'
         OR known.required_types = '{}' AND declared.required_types <> '{}');
     type         text;
@@ -43,19 +46,23 @@ BEGIN
             for_all_types = f.for_all_types OR EXCLUDED.for_all_types, was_stream = f.was_stream OR EXCLUDED.was_stream,
             noted_at = EXCLUDED.noted_at, retention = coalesce(EXCLUDED.retention, f.retention);
     END LOOP;
-    UPDATE @extschema@.sequence_former_type f SET retention = declared.retention     -- it applies to existing claims
+    -- A new retention also applies to the claims under former types.
+    UPDATE @extschema@.sequence_former_type f SET retention = declared.retention
     WHERE f.sequence_name = sequence AND f.retention <> declared.retention;
 END $$;
 
--- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed, so the
--- retention begins when housekeeping finds none from before the declaration changed. Later ones must not count: the
--- name can stay in use for ever, for example by a plain consumer. Takes the lock that keeps declarations as they are.
+-- Deletes the former types whose claims have expired. A stored message renews its claim when it is processed. The
+-- retention of a former type therefore only begins when housekeeping finds no message that was stored before the
+-- declaration changed. Messages stored later must not count, because the name can stay in use for ever, for example by
+-- a plain consumer. Locks the declarations against changes.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_forget_types() RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     former    @extschema@.sequence_former_type;
     declared  @extschema@.sequence_type;
-    is_former boolean;     -- if a declaration uses the name, its messages and claims say nothing
+    -- False if a declaration uses the name again. Messages and claims under that name may then be new, and must not
+    -- keep the former type alive.
+    is_former boolean;
     ended_at  timestamptz;
 BEGIN
     PERFORM @extschema@._inbox_lock_declarations();
@@ -79,7 +86,8 @@ BEGIN
             @extschema@._inbox_read_setting('claim_retention')::interval, former.retention,
             @extschema@._inbox_stream_retention(declared.ordering, declared.required_types, declared.retention))
         THEN
-            -- The claims of a sequence that ends last as long as their instances, but need nothing from the ring.
+            -- In a sequence that ends, claims last as long as their instances, so the former type stays while it has
+            -- any. But they are not in the ring of claim tables, so the type no longer extends the ring's retention.
             IF is_former AND NOT @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
                 AND EXISTS (SELECT FROM @extschema@._inbox_retained c WHERE c.type = former.message_type)
             THEN

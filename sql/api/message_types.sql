@@ -1,8 +1,8 @@
 -- Reads and checks the argument "messages" of a declaration.
 -- Access: operator.
 
--- The boolean fields of a message type, and the ordering that reads each. Those that do not say when an instance is
--- complete are options.
+-- The boolean fields of a message type, and the ordering that reads each. "final" and "optional" say when an instance
+-- is complete. The others are options, and go into sequence_type.options.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_flags() RETURNS TABLE (name text, ordering text, is_option boolean)
 LANGUAGE sql IMMUTABLE AS $$
 VALUES ('final', 'position', false), ('optional', 'conditions', false), ('startAnywhere', 'position', true),
@@ -82,7 +82,7 @@ BEGIN
     END IF;
     PERFORM @extschema@._inbox_check_text('type', type, 512);
     IF condition IS NOT NULL THEN
-        -- Each message that is received evaluates the conditions that name its type.
+        -- Limit the size of a condition, because it is evaluated again and again while messages are received.
         PERFORM @extschema@._inbox_check_limit(
             'releaseCondition', @extschema@._inbox_count_strings(condition), 1000, 'predecessors');
         -- Each type once, in the order in which the condition names them.
@@ -152,7 +152,8 @@ BEGIN
         RETURN;
     END IF;
 
-    -- Each of them waits for another one of them. After enough steps from one to the next, we are in the cycle.
+    -- There is a cycle. Find one for the error message: each type that is left waits for another such type, so after as
+    -- many steps as there are types, we are inside a cycle.
     FOR other IN 1 .. cardinality(names) LOOP
         IF blocked[other] > 0 THEN
             FOREACH successor IN ARRAY successors[other]::integer[] LOOP
@@ -186,7 +187,7 @@ BEGIN
     PERFORM @extschema@._inbox_check_limit('messages',
         @extschema@._inbox_count_strings(jsonb_path_query_array(messages, '$[*].releaseCondition')), 10000,
         'predecessors in all release conditions');
-    -- An object and an array for each condition.
+    -- Conditions may be nested 100 deep. Each takes two levels of JSON: an object and an array.
     IF jsonb_path_exists(messages, '$[*].releaseCondition.**{200 to last}') THEN
         PERFORM @extschema@._inbox_check_limit('messages', 101, 100, 'levels');
     END IF;

@@ -1,8 +1,10 @@
 -- Functions for operators. They return false if the message or instance is no longer in a state that allows the change.
+--
+-- A record is a stored message's row in sequenced_message.
 -- Access: operator.
 
--- A message that an operator has retried or forced gets a new budget of attempts, and its context is delivered from the
--- start. Expects the instance to be locked.
+-- Gives a message that an operator has retried or forced a new budget of attempts. Also ends the leases in its context,
+-- so that the next poll begins with the context's first READY message. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_start_over(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -25,8 +27,8 @@ BEGIN
     RETURN true;
 END $$;
 
--- Whether a dead letter has a substitute id although its own id, type, context and position are usable. That only
--- happens if another message has its id.
+-- Whether a dead letter was stored under a substitute id (see _inbox_substitute_id()) although its own id, type,
+-- context and position are usable. That only happens if another message has the same id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_reused_id(message @extschema@.sequenced_message) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -41,7 +43,8 @@ BEGIN
         AND @extschema@._inbox_is_position((message.invalid ->> 'position')::bigint)) IS TRUE;
 END $$;
 
--- An error would also undo the other retries of a statement.
+-- Explains why inbox_retry() returns false for such a message. It only warns, because an error would also undo the
+-- other retries of the same statement.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_reused_id(message @extschema@.sequenced_message) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -55,7 +58,8 @@ BEGIN
             'once a later message waits.', message.id);
 END $$;
 
--- Some handlers need no payload, so such a message is retried all the same.
+-- Warns if a retried message was stored without its payload. It is retried all the same, because some handlers need no
+-- payload.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_payload(message_id bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -141,7 +145,8 @@ BEGIN
         RETURN false;
     END IF;
 
-    -- A message that stays rejected does not finish its position.
+    -- Skipping a message normally lets its context move past its position. If that position belongs to another message,
+    -- the skipped one stays marked as rejected, so that _inbox_advance() ignores it.
     message.rejected := message.rejected AND (
         message.rejected_because IS NOT DISTINCT FROM 'position_taken'
             OR NOT @extschema@._inbox_place_is_free(opened.declared, opened.instance, message));
@@ -149,7 +154,8 @@ BEGIN
         opened.declared, message.message_type, message.idempotence_id, message.created_at, true);
     PERFORM @extschema@._inbox_mark_skipped(
         message.message_type, message.idempotence_id, message.sequence_instance_id IS NULL);
-    -- If it is the end of a leased run, its predecessor becomes the end. Otherwise the run would lose its lease.
+    -- A WAITING message with a lease is the last one that a poll has returned for its context, and its lease also
+    -- covers those before it (see _inbox_run_end). Pass the lease to its predecessor, or they would lose it.
     IF message.state = 'WAITING' AND message.leased_until IS NOT NULL THEN
         UPDATE @extschema@.sequenced_message m SET leased_until = message.leased_until
         WHERE m.leased_until IS NULL AND m.id = (

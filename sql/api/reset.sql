@@ -1,9 +1,10 @@
--- For the tests of applications. The ids go on, so an id that a test has kept never names another message.
--- Takes the exclusive lock of each table that it empties.
+-- inbox_reset() is for the tests of applications. It does not restart the row ids, so an id that a test has kept never
+-- names another message. Takes the exclusive lock of each table that it empties.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_reset() RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    -- EXECUTE alone is not enough: GRANT ... ON ALL FUNCTIONS and default privileges hand it out.
+    -- Require the owner's role. The EXECUTE privilege is not enough protection, because GRANT ... ON ALL FUNCTIONS and
+    -- default privileges hand it out.
     IF NOT pg_has_role(
         (SELECT c.relowner FROM pg_class c WHERE c.oid = '@extschema@.sequenced_message'::regclass), 'USAGE')
     THEN

@@ -1,7 +1,9 @@
--- Access. The functions run with the privileges of their caller, and PUBLIC can only call inbox_done().
+-- Granting access to roles. The inbox's functions run with the privileges of their caller, so a role also needs
+-- privileges on the tables. PUBLIC can only call inbox_done().
 
--- Returns what an access consists of, by the lists in sql/install. An upgrade grants a privilege if added_with is a new
--- name.
+-- Lists the privileges of an access level: consumer, monitor or operator. They come from the lists in sql/install.
+-- added_with names the object or column that a privilege came with. An upgrade grants the privilege only if it has just
+-- created that object or column.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_privileges(access text)
 RETURNS TABLE (privilege text, target text, added_with text)
 LANGUAGE sql STABLE AS $$
@@ -13,9 +15,9 @@ LANGUAGE sql STABLE AS $$
         OR $1 = 'operator' AND coalesce(o.access, r.access) IN ('consumer', 'monitor')
 $$;
 
--- Takes an advisory lock for this inbox's grants. GRANT locks no object, so of two that change the same one, the second
--- would fail with "tuple concurrently updated". With the installer's lock, a migration that declares and then grants
--- could deadlock with an installation.
+-- Takes an advisory lock for this inbox's grants. GRANT locks no object, so if two sessions granted on the same object,
+-- the second would fail with "tuple concurrently updated". It is not the lock that inbox.sql takes for an installation:
+-- with that one, a migration that declares and then grants could deadlock with an installation.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_grant(role_name name, access text) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -33,7 +35,8 @@ BEGIN
     END IF;
     PERFORM pg_advisory_xact_lock(hashtext('inbox_grant'), @extschema@._inbox_schema()::oid::integer);
 
-    -- A role can be a consumer and a monitor. But an operator that becomes one of them must lose the rest.
+    -- A role can be a consumer and a monitor at once. But if an operator is granted one of those levels, it loses its
+    -- other privileges.
     IF access <> 'operator' AND EXISTS (
         SELECT FROM pg_proc p CROSS JOIN aclexplode(p.proacl) AS a
         WHERE p.oid = '@extschema@.inbox_skip(bigint)'::regprocedure AND a.grantee = role AND a.grantee <> p.proowner)
@@ -49,7 +52,8 @@ BEGIN
         SELECT p.privilege || ' ON ' || p.target FROM @extschema@._inbox_privileges(access) p) LOOP
         EXECUTE format('GRANT %s TO %s', privilege, role);
     END LOOP;
-    -- Everybody can use the schema public. A grant on it would outlive the inbox and prevent DROP ROLE.
+    -- Grant USAGE only if the role lacks it. Everybody can use the schema public, and a needless grant on it would
+    -- outlive the inbox and prevent DROP ROLE.
     IF NOT has_schema_privilege(role_name, @extschema@._inbox_schema(), 'USAGE') THEN
         EXECUTE format('GRANT USAGE ON SCHEMA %s TO %s', @extschema@._inbox_schema(), role);
     END IF;

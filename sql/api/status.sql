@@ -1,6 +1,6 @@
 -- The view of the settings, and of what housekeeping did last.
 
--- Each round of the worker updates the row. The fill factor leaves room for that on the page.
+-- The background worker updates the row in each round. The fill factor leaves room for that on the page.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_worker_status (
     singleton     boolean PRIMARY KEY DEFAULT true CHECK (singleton),
     installed_at  timestamptz NOT NULL DEFAULT clock_timestamp(),

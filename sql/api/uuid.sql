@@ -1,5 +1,6 @@
--- All functions that take an id also take a uuid, which stands for its text. An untyped value is still a text, because
--- Postgres prefers that type. It prefers none for arrays, so inbox_claim_batch() takes texts only.
+-- Overloads that take an id or context as a uuid, which stands for its text. An untyped argument still selects the text
+-- version, because Postgres prefers that type. It has no such preference among array types, so a uuid[] overload would
+-- make calls ambiguous, and inbox_claim_batch() takes texts only.
 --
 -- Each one has the arguments and the result of its text version, which a test checks. A uuid has no default, so that a
 -- call without it is not ambiguous.

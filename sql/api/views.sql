@@ -97,11 +97,12 @@ CROSS JOIN LATERAL (
     SELECT count(*) AS processed
     FROM @extschema@._inbox_processed c
     WHERE c.instance = i.id AND (i.next_position IS NULL OR NOT c.is_skipped)) AS c
--- Versions before 0.6.0 did not fill skipped_positions, so it lacks the messages that they left behind.
+-- Versions before 0.6.0 did not fill skipped_positions. So add the positions before next_position that still have a
+-- stored message, which was skipped or has failed.
 CROSS JOIN LATERAL (
     SELECT i.skipped_positions + coalesce(m.left_behind, '{}') AS skipped,
         @extschema@._inbox_decode_ranges(i.processed_ahead) AS ahead) AS p
--- The claims of a stream do not say which instance they belong to.
+-- The claims of a stream do not say which instance they belong to, so count its processed positions instead.
 LEFT JOIN LATERAL (
     SELECT sum(upper(r) - lower(r))::bigint AS processed
     FROM @extschema@.sequence_type s,

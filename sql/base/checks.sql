@@ -21,7 +21,7 @@ BEGIN
     END IF;
 END $$;
 
--- docs/reference.md has a table of all limits.
+-- Raises an error if an argument is larger than allowed. docs/reference.md has a table of all limits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_limit(argument text, given bigint, allowed bigint, unit text)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -34,7 +34,8 @@ BEGIN
     END IF;
 END $$;
 
--- Checks what the inbox stores of a message. inbox_next() and pg_dump fail if a row comes near to a gigabyte.
+-- Checks the sizes of the parts of a message that the inbox stores. They are limited because inbox_next() and pg_dump
+-- fail if a row comes near to a gigabyte.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_content(payload bytea, message_key bytea, headers jsonb)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -59,7 +60,8 @@ BEGIN
     PERFORM @extschema@._inbox_check_text(key_argument, key, 1024);
 END $$;
 
--- Answers the usual case without a call: Postgres inlines this expression.
+-- Whether a type and a message id have valid lengths. Postgres inlines this expression, so callers test it first, and
+-- only call the slower _inbox_check_key() to raise the error.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_valid_key(type text, key text) RETURNS boolean
 LANGUAGE sql IMMUTABLE
 RETURN octet_length(type) BETWEEN 1 AND 512 AND octet_length(key) BETWEEN 1 AND 1024;

@@ -1,6 +1,7 @@
 -- Isolation levels and lock timeouts.
 
--- Whether the transaction keeps its first snapshot, so that a query can miss what was committed during a wait.
+-- Whether the transaction keeps its first snapshot, as REPEATABLE READ and SERIALIZABLE do. A query can then miss what
+-- another transaction has committed while this one waited for a lock.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keeps_snapshot() RETURNS boolean
 LANGUAGE sql STABLE RETURN current_setting('transaction_isolation') <> 'read committed';
 

@@ -1,5 +1,5 @@
--- A duplicate is only acknowledged once the synchronous standby has the original. extension/src/base/standby.rs is the
--- twin of this file.
+-- Makes sure that a consumer only acknowledges a duplicate to its broker once the synchronous standby has the original.
+-- extension/src/base/standby.rs does the same for the compiled functions.
 
 -- Makes COMMIT wait for the synchronous standby, if the server has one. Every call that can answer "the inbox already
 -- has it" needs this, because PostgreSQL only waits if a transaction has an id and has written WAL:
@@ -8,9 +8,10 @@
 --     2. B finds a duplicate, writes nothing, commits at once, and acknowledges the message.
 --     3. The standby is promoted without it. Had B waited, the standby would have all earlier WAL, too.
 --
--- The logical decoding message needs no table, no grant and no lock. It is rolled back, so that no consumer of a
--- replication slot sees it: the transaction keeps its id, and has still written WAL. The setting inbox.standby spares
--- the further duplicates of a transaction their subtransactions. Returns whether COMMIT will wait.
+-- To get both, this emits a logical decoding message, which needs no table, no grant and no lock. The message is rolled
+-- back, so that no consumer of a replication slot sees it: the transaction keeps its id, and has still written WAL. The
+-- local setting inbox.standby remembers that this is done, so that further duplicates in the same transaction need no
+-- subtransaction. Returns whether COMMIT will wait.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_await_standby() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN

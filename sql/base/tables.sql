@@ -1,6 +1,8 @@
 -- The tables of the inbox.
 --
--- Two rows hold the state of a message: its claim, and its record in sequenced_message.
+-- Two rows hold the state of a message. Its claim is a unique row that remembers the message id, and so detects
+-- duplicates. Its record is a row in sequenced_message, which exists only while the inbox stores the message. To "give
+-- a claim back" is to delete it, so that the message can run again. These combinations are valid:
 --
 --     claim           record             the message
 --     -------------   ----------------   --------------------------------------------------------
@@ -12,16 +14,20 @@
 --     processed       SKIPPED            was skipped by an operator. Either row can expire first
 --     none            FAILED             is a dead letter, or will be retried at next_attempt_at
 --
--- A stream is a sequence that never ends. Its claims are in the ring, and may be gone before a stored message is handed
--- out. A claim without a record means that the message is processed.
+-- An INCOMING message "has no place yet" because nobody has decided where it stands in the order of its context.
+--
+-- A stream is a sequence whose contexts never end. Its claims are in the ring of claim tables (claims/ring.sql), where
+-- they expire by age, possibly while their message is still stored. In a stream, a claim without a record always means
+-- that the message is processed.
 --
 -- Nothing else is ever committed. inbox_check() finds every other combination. These rules prevent them:
 --
 --   * Locks are taken in this order: sequence instance, claim, record.
---   * If two transactions want the same message, the unique key of the claims decides. So a function that
---     retries, skips or fails a message takes its claim first, and reads the record after that. Only a READY
---     message of a plain consumer, which has a claim and no instance, belongs to whoever locks its record.
---   * The winner of a claim deletes the FAILED record of the message. So a failure cannot come back after a resend.
+--   * If two transactions want the same message, the unique key of the claims decides. So a function that retries,
+--     skips or fails a message takes its claim first, and reads the record after that. The exception is a READY message
+--     of a plain consumer: it already has a claim and has no instance, so it belongs to whoever locks its record.
+--   * The transaction that gets a claim deletes the FAILED record of the message. So an old failure is not retried
+--     after a resend has succeeded.
 --
 -- All SQL files follow these conventions:
 --
@@ -29,17 +35,19 @@
 --   * @extschema@ stands for the schema of the inbox. Everything else comes from pg_catalog.
 --   * Functions named _inbox_* are internal. In every function, a column has the alias of its table in front. A name
 --     without an alias is a parameter or a variable.
---   * A value has one name in all internal functions; sql/README.md lists them. A header explains the others.
---   * PL/pgSQL gives all text variables of a function the collation of its arguments, which can be that of any column.
---     A public function therefore declares them again with the default collation, or names that in each call.
---   * An SQL function that takes a row of a table has its body in a string. With RETURN, PostgreSQL would refuse to
---     rewrite the table.
---   * The functions also run on Citus. It rejects PERFORM f(column) FROM table, a volatile function inside an UPDATE or
---     DELETE, and a stable one of a column there, such as timestamptz + interval. After INSERT ... SELECT ... ON
---     CONFLICT, its FOUND is wrong. A query cannot pass a whole row of a table to a function.
+--   * A value has one name in all internal functions; sql/README.md lists them. The comment above a function explains
+--     its other parameters. It also says which locks the function takes, and which it "expects" its caller to hold.
+--   * PL/pgSQL gives all text variables of a function the collation of its arguments, and a caller can pass a column
+--     with any collation. A public function therefore declares its text arguments again with the default collation, or
+--     adds COLLATE "default" wherever it passes one on.
+--   * An SQL function that takes a row of a table has its body in a string. If the body were a RETURN clause,
+--     PostgreSQL would refuse to rewrite the table.
+--   * The functions also run on Citus. Citus rejects PERFORM f(column) FROM table. Inside an UPDATE or DELETE, it
+--     rejects volatile functions, and stable functions of a column, such as timestamptz + interval. It sets FOUND
+--     wrongly after INSERT ... SELECT ... ON CONFLICT, and a query cannot pass a whole row of a table to a function.
 
--- The types of the two columns "state". A CHECK constraint of a table would cost more: Postgres reads its expression
--- again in every statement that writes.
+-- The types of sequence_instance.state and sequenced_message.state. They are domains because a CHECK constraint on a
+-- table would cost more: Postgres reads its expression again in every statement that writes to the table.
 DO $$
 BEGIN
     CREATE DOMAIN @extschema@._inbox_instance_state AS text COLLATE "C" CHECK (VALUE IN ('OPEN', 'CLOSED', 'EXPIRED'));
@@ -163,9 +171,10 @@ CREATE TABLE IF NOT EXISTS @extschema@.sequence_instance (
 ALTER TABLE @extschema@.sequence_instance
     ADD COLUMN IF NOT EXISTS skipped_positions int8multirange NOT NULL DEFAULT '{}',
     ADD COLUMN IF NOT EXISTS retained_for interval;
--- A healthy arrival stream leaves this table empty, and then all indexes look equally good. The predicate keeps the
--- lookup of a context from choosing this one. Such a lookup must test the state as "(state = ...) IS TRUE", which does
--- not imply the predicate. It lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
+-- This index is for housekeeping. Its predicate is true for all rows, and only keeps other queries from using it: an
+-- arrival stream without failures leaves the table empty, and the planner could then choose this index to look up a
+-- context. Such a lookup must test the state as "(state = ...) IS TRUE", from which the planner cannot prove the
+-- predicate. The predicate lists all states, because PostgreSQL 19 removes IS NOT NULL on a NOT NULL column.
 CREATE INDEX IF NOT EXISTS sequence_instance_by_expiry ON @extschema@.sequence_instance (name, state, retain_until)
     WHERE state IN ('OPEN', 'CLOSED', 'EXPIRED');
 DROP INDEX IF EXISTS @extschema@.sequence_instance_expiry;     -- of 0.10.0
@@ -219,7 +228,8 @@ COMMENT ON COLUMN @extschema@.sequential_inbox_idempotence.attributes IS 'what i
 COMMENT ON INDEX @extschema@.sequential_inbox_idempotence_sequence_instance_id IS
     'finds the processed message types of an instance';
 
--- Where _inbox_expire_stream_claims() goes on. It is not dumped: without its row, a round starts again.
+-- Remembers where the next call of _inbox_expire_stream_claims() continues its scan for expired claims. The table is
+-- not dumped: if a row is missing, the scan merely starts again at the first id.
 CREATE TABLE IF NOT EXISTS @extschema@._inbox_expiry_cursor (
     message_type   text COLLATE "C" PRIMARY KEY,
     idempotence_id text COLLATE "C"
@@ -228,7 +238,8 @@ COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.message_type IS 'a message ty
 COMMENT ON COLUMN @extschema@._inbox_expiry_cursor.idempotence_id IS
     'the last id that housekeeping has looked at; NULL: the round is complete';
 
--- Where _inbox_apply_retentions() goes on. It is not dumped either.
+-- Remembers where the next call of _inbox_apply_retentions() continues to apply a changed retention to the instances of
+-- a sequence. The table is not dumped: if a row is missing, that work starts again at the first context.
 CREATE TABLE IF NOT EXISTS @extschema@._inbox_retention_cursor (
     sequence_name text COLLATE "C" PRIMARY KEY,
     context_id    text COLLATE "C"
@@ -272,7 +283,8 @@ CREATE UNIQUE INDEX IF NOT EXISTS sequenced_message_key
     ON @extschema@.sequenced_message (message_type, idempotence_id, (sequence_instance_id IS NULL));
 CREATE INDEX IF NOT EXISTS sequenced_message_line
     ON @extschema@.sequenced_message (sequence_instance_id, state, position, coalesce(arrival_id, id));
--- The next five belong to the views at the top of ordering/lines.sql.
+-- Each of the next five indexes serves one of the views at the top of ordering/lines.sql. Some predicates are written
+-- with IS TRUE or IS FALSE, exactly as in their view, so that the planner uses the index for that view alone.
 CREATE INDEX IF NOT EXISTS sequenced_message_queues ON @extschema@.sequenced_message (
     coalesce(invalid ->> 'consumer', message_type), (sequence_instance_id IS NULL),
     (CASE WHEN leased_until IS NOT NULL OR leased_alone THEN 'LEASED' ELSE state END),

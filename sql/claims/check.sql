@@ -1,4 +1,4 @@
--- Finds what is wrong with the ring and its runs.
+-- Finds damage in the ring of claim tables (ring.sql) and in the runs of packed claims (packed.sql).
 
 -- Returns the tables of the ring and its runs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_tables() RETURNS SETOF regclass
@@ -7,7 +7,8 @@ LANGUAGE sql STABLE AS $$
     FROM unnest('{0, 1, 2, kept, returned, ring, run}'::text[]) AS name
     UNION ALL SELECT ('@extschema@.inbox_packed_' || i)::regclass FROM generate_series(0, 19) AS i $$;
 
--- Housekeeping would pack only the claims that it sees, but TRUNCATE ignores row-level security.
+-- Raises an error if row-level security can hide claims from this role. Housekeeping would pack only the claims that it
+-- sees, but TRUNCATE ignores row-level security, so the others would be lost.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_row_security() RETURNS void
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -20,7 +21,8 @@ BEGIN
     END IF;
 END $$;
 
--- Returns all pages of a run. The concatenation reads each from TOAST, or the caller would do so for each hash.
+-- Returns the hashes of all pages of a run. Appending the empty string reads each page from TOAST once. Otherwise, the
+-- caller would read it again for each hash.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_read_run(run integer) RETURNS SETOF bytea
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -30,8 +32,9 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the rows of the two newer tables whose claims are also in a run. Each row is hashed once. A small run is then
--- joined as a whole. Of a large one, each row reads its page.
+-- Returns the claims in the ring's two newer tables that are also packed in a run, which should never happen. Each
+-- claim is hashed once. A small run is read completely and joined. In a large run, each claim looks only at the page
+-- that would have its hash.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rows_in_runs(ring @extschema@.inbox_claim_ring)
 RETURNS TABLE (consumer text, message_id text)
 LANGUAGE plpgsql STABLE AS $$
@@ -42,7 +45,7 @@ BEGIN
         WITH hashed AS MATERIALIZED (
             SELECT c.consumer, c.message_id, @extschema@._inbox_hash(ring.salt, c.consumer, c.message_id) AS hash
             FROM @extschema@._inbox_plain_claim c WHERE c.place NOT IN ((ring.generation + 1) % 3, 3)),
-        run AS MATERIALIZED (     -- the table of an expired one may be emptied meanwhile
+        run AS MATERIALIZED (     -- Expired runs are left out, because housekeeping may empty their tables meanwhile.
             SELECT r.*, r.claims < 20 * row_count AS is_small FROM @extschema@.inbox_claim_run r
             WHERE r.state = 'READY' AND NOT @extschema@._inbox_has_expired(r.claimed_to)),
         packed AS (
@@ -58,8 +61,9 @@ BEGIN
             SELECT FROM @extschema@.inbox_claim_returned b WHERE b.hash = f.hash AND b.generation > f.generation);
 END $$;
 
--- The ring's part of inbox_check(). For the problem of a table, "consumer" is its name. This reads everything with one
--- snapshot, which keeps housekeeping from emptying what it needs. It blocks no claim.
+-- The ring's part of inbox_check(). If a problem concerns a whole table, the column "consumer" has the table's name.
+-- This reads everything with one snapshot, for which housekeeping waits before it empties a table with unexpired
+-- claims. It blocks no claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_problems()
 RETURNS TABLE (problem text, consumer text, message_id text)
 LANGUAGE plpgsql STABLE SET enable_seqscan TO on SET enable_nestloop TO off SET jit TO off AS $$
@@ -74,7 +78,7 @@ BEGIN
     SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1;
     IF ring.runs IS DISTINCT FROM runs THEN
         RETURN QUERY VALUES ('the ring does not list the runs that exist', 'inbox_claim_ring', NULL);
-    ELSIF runs IS NOT NULL THEN     -- Citus never packs claims, and cannot do this
+    ELSIF runs IS NOT NULL THEN     -- Citus cannot run the next queries, but it never packs claims, so it has no runs.
         RETURN QUERY
             SELECT 'packed claims are missing', 'inbox_packed_' || r.id, NULL FROM @extschema@.inbox_claim_run r
             WHERE r.state <> 'REPLACED' AND @extschema@._inbox_lacks_claims(r);

@@ -1,5 +1,7 @@
--- Housekeeping's side of the gate between claims and rotations (see ring.sql). New claims queue behind an attempt to
--- close it, so the attempt must give up soon. But it can only succeed if it outlasts the handlers that are running.
+-- Housekeeping's side of the gate, which is the table lock of inbox_claim_ring (see ring.sql). Every transaction with a
+-- claim in the ring holds that lock in a shared mode. To rotate the claim tables, housekeeping "closes the gate": it
+-- takes the lock in EXCLUSIVE mode. New claims queue behind an attempt to close it, so the attempt must give up soon.
+-- But it can only succeed if it outlasts the handlers that are running.
 -- Access: operator.
 
 -- The locks on this database's tables that are held or awaited.
@@ -16,7 +18,8 @@ LANGUAGE sql AS $$
     SELECT l.pid, l.holder FROM @extschema@._inbox_table_locks() l
     WHERE l.target = '@extschema@.inbox_claim_ring'::regclass AND l.mode ^@ 'Row' $$;
 
--- Whether somebody has a lock on a table that closing the gate would not end: a dump, a report or VACUUM.
+-- Whether a session other than a consumer has a lock on a table, such as a dump, a report or VACUUM. Closing the gate
+-- only waits for consumers, so such a lock would still be in the way of TRUNCATE afterwards.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_readers(claims regclass) RETURNS boolean
 LANGUAGE sql AS $$
     SELECT EXISTS (

@@ -1,5 +1,6 @@
--- Without its unique key, a claim table grants every claim: ON CONFLICT DO NOTHING finds no conflict. Naming the key
--- there would detect that, but raises 23505 during REINDEX CONCURRENTLY.
+-- Detects a claim table whose unique key was dropped. Every duplicate would then be claimed again, because ON CONFLICT
+-- DO NOTHING finds no conflict. Naming the key in ON CONFLICT would also detect that, but such an insert can raise
+-- 23505 during REINDEX CONCURRENTLY.
 
 -- Returns true, or raises 55000 if a claim table has lost the unique key of its first two columns.
 --

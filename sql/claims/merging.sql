@@ -1,11 +1,13 @@
--- Merges runs, some pages at a time, because a claim must read one page of each run.
+-- Merges runs of packed claims, some pages at a time. A run is a sorted set of hashes in one table (see packed.sql).
+-- Each new claim must read one page of each run, so there should be few runs.
 -- Access: operator.
 
--- Returns neighbouring runs to merge, or NULL.
+-- Returns the ids of runs of neighbouring age that should be merged, or NULL. The runs in `damaged` are left out.
 --
--- Three or more are merged if none has more claims than the others together. A billion claims are then in about ten
--- runs, and each is written six times. A run expires with its newest claim, so it should cover a quarter of a retention
--- at most, or one table of the ring. If packing has run out of tables, any two will do.
+-- Three or more runs are merged if none has more claims than the others together. A billion claims are then in about
+-- ten runs, and each claim is written six times. A run only expires with its newest claim, so the merged run should
+-- cover at most a quarter of a retention, or the claims of one table of the ring. If packing has run out of tables for
+-- new runs, any two neighbours are merged.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_merge_candidates(damaged integer[]) RETURNS integer[]
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -48,7 +50,8 @@ DECLARE
     chosen  integer[] := @extschema@._inbox_merge_candidates('{}');
     merging @extschema@.inbox_claim_run;
 BEGIN
-    IF chosen IS NOT NULL THEN     -- only now is it worth counting
+    -- Checking the runs for missing claims is slow, so only do it once there is something to merge.
+    IF chosen IS NOT NULL THEN
         chosen := @extschema@._inbox_merge_candidates(ARRAY(
             SELECT r.id FROM @extschema@.inbox_claim_run r
             WHERE r.state = 'READY' AND NOT @extschema@._inbox_is_intact(r)));
@@ -126,7 +129,8 @@ BEGIN
         RETURN false;
     END IF;
     written := @extschema@._inbox_write_pages(merging.id, merging.pages, hashes);
-    -- With one slice for each page, the next step can have another size.
+    -- merged / slices is the share of the run that is written. With slices equal to pages, merged counts pages, so each
+    -- step can write a different number of them.
     UPDATE @extschema@.inbox_claim_run r SET claims = r.claims + written, slices = r.pages, merged = last + 1
     WHERE r.id = merging.id;
     IF last + 1 = merging.pages THEN

@@ -1,19 +1,24 @@
--- Packed claims. sql/ring.md explains how claims are packed, and packing.sql does it.
+-- Looking up packed claims. To save space, housekeeping replaces old rows of the claim tables with hashes. sql/ring.md
+-- explains this, and packing.sql does it.
 --
--- A packed claim is a hash of 12 bytes, in a page with some hundred others. The hash says which page of a run that is.
--- Two shortcuts keep a new message from reading hashes: the claim names of a run, and the fingerprints of a page. They
--- can only say "not here". After a match, or if they are NULL, the hashes decide.
+-- A packed claim is a hash of 12 bytes. A run is a sorted set of hashes in one table, inbox_packed_N. Each row of that
+-- table is a page with some hundred hashes, and a hash's first bytes say which page has it. Two shortcuts keep a new
+-- message from reading hashes: the claim names of a run, which list its consumers and types, and the fingerprints of a
+-- page, which are two bytes of each hash. They can only say "not here". After a match, or if they are NULL, the hashes
+-- decide.
 --
 -- Runs never change. That has two consequences:
 --
---   * A claim that is given back has a row in inbox_claim_returned. It says that the claim does not count in runs of an
---     older generation of the ring. So it does not matter whether a run is being made or merged meanwhile.
---   * Attributes, attempts and the time of processing stay a row, in inbox_claim_kept.
+--   * A packed claim cannot be deleted. To "give it back", so that its message can run again, we write a row into
+--     inbox_claim_returned. That row says that the claim does not count in runs of an older generation of the ring,
+--     where the generation counts rotations. So it does not matter whether a run is being made or merged meanwhile.
+--   * If a claim has attributes, attempts or a time of processing, those are kept in a row of inbox_claim_kept.
 --
--- The table of the ring that is emptied next may be packed at any time. So its claims are treated like packed ones.
+-- The oldest table of the ring may be packed at any time, so its claims are changed and given back like packed ones.
 
--- The bytes of a text in UTF-8, so that a dump can be restored into another encoding. A text that has none, such as any
--- bytes in a SQL_ASCII database, keeps its own, after a byte that UTF-8 never uses.
+-- Returns the bytes of a text in UTF-8, so that its hash stays the same if a dump is restored into another encoding.
+-- Some texts cannot be converted, such as arbitrary bytes in a SQL_ASCII database. For those, this returns their own
+-- bytes, after a byte that UTF-8 never uses.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_portable_bytes(value text) RETURNS bytea
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -23,8 +28,8 @@ EXCEPTION
         RETURN decode('ff', 'hex') || convert_to(value, getdatabaseencoding());
 END $$;
 
--- With 12 bytes, a billion claims and a new message have the same hash once in 10^20 times. The salt is secret, because
--- ids may be personal data.
+-- Returns the hash of a claim. With 12 bytes, the chance that a new message has the hash of one of a billion claims is
+-- about 1 in 10^20. The salt is secret, because ids may be personal data.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hash(salt uuid, type text, key text) RETURNS bytea
 LANGUAGE sql STABLE
 RETURN substring(sha256(uuid_send(salt) || CASE getdatabaseencoding()
@@ -43,8 +48,9 @@ LANGUAGE sql IMMUTABLE RETURN @extschema@._inbox_prefix(hash) * pages / 42949672
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fingerprint(hash bytea) RETURNS bytea
 LANGUAGE sql IMMUTABLE RETURN substring(hash FROM 11);
 
--- Whether a page has a fingerprint, or NULL if it has none. position() alone is cheaper, so callers try it first.
--- But half of its matches span two neighbouring fingerprints, and each would read hashes, usually from disk.
+-- Whether the fingerprints of a page include the given one, or NULL if the page has no fingerprints. A plain position()
+-- is cheaper, so callers try that first. But half of its matches span two neighbouring fingerprints, and each such
+-- false match would make the caller read the hashes, usually from disk.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_fingerprint(fingerprints bytea, fingerprint bytea) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
@@ -58,8 +64,9 @@ BEGIN
     RETURN place > 0;
 END $$;
 
--- Whether a hash is in its page. It reads only the 40 hashes around its place, which are usually in one block. That is
--- easy to guess, because hashes are sorted and evenly spread. A wrong guess only costs time.
+-- Whether a hash is among the hashes of its page. Hashes are sorted and evenly spread, so this can estimate where it
+-- would be, and reads only the 40 hashes around that place, which are usually in one block. If the estimate is wrong,
+-- it reads the whole page.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page_has(hashes bytea, hash bytea, pages bigint) RETURNS boolean
 LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE
@@ -71,8 +78,9 @@ BEGIN
             ELSE hashes END) > 0;
 END $$;
 
--- Returns the subscripts of the hashes that a run has. Each table has statements of its own, so that their plans are
--- cached. For a single hash, starting the statement takes longer than running it, so that case has a simpler one.
+-- Creates _inbox_search_run(), which returns the subscripts of the wanted hashes that a run has. The function is
+-- generated so that each of the 20 tables has statements of its own, whose plans are cached. For a single hash,
+-- starting the statement takes longer than running it, so that case has a simpler one.
 DO $$
 DECLARE
     one text := $case$
@@ -122,8 +130,8 @@ BEGIN
 END $$;
 
 -- Of the given messages, returns those that have a packed claim, and between which times it was made. The caller has
--- locked the ring, so no table is emptied. Without the setting, Postgres would plan the statement at each call, which
--- takes longer than running it.
+-- locked inbox_claim_ring, so no table is emptied meanwhile. Without force_generic_plan, Postgres would plan the
+-- statement at each call, which takes longer than running it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_packed(type text, keys text[])
 RETURNS TABLE (key text, claimed_from timestamptz, claimed_to timestamptz)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan AS $$
@@ -134,7 +142,8 @@ DECLARE
     n        integer;
     is_found boolean[];     -- after a restore, two runs can have the same claim
 BEGIN
-    -- The index can answer "id >= 0". Otherwise, Postgres would expect to read the whole table, and compile this.
+    -- "id >= 0" is always true, but lets the planner use the index. With enable_seqscan off, reading the whole table
+    -- would look so expensive that Postgres would JIT-compile the query at each call.
     FOR run IN
         SELECT r.id, r.pages, r.generation, r.claimed_from, r.claimed_to FROM @extschema@.inbox_claim_run r
         WHERE r.id >= 0 AND r.state = 'READY' AND (type = ANY (r.names)) IS NOT FALSE
@@ -158,10 +167,12 @@ BEGIN
     END LOOP;
 END $$;
 
--- Whether a message has a packed claim. Waits while another transaction is giving it back. A row cannot show that,
--- because packed claims have none. So the transaction holds an advisory lock, in shared mode: such transactions do not
--- wait for each other. The first key of the lock is 1768841080, "inbx" in ASCII. The second one is the first byte of
--- the hash: a transaction can give back more claims than the server can store locks.
+-- Whether a message has a packed claim. Waits while another transaction is giving that claim back.
+--
+-- A packed claim has no row whose lock could show that. The other transaction therefore holds an advisory lock, in
+-- shared mode, so that such transactions do not wait for each other. The first key of the lock is 1768841080, "inbx" in
+-- ASCII. The second key is only the first byte of the hash, because a transaction can give back more claims than the
+-- server can store locks.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_packed(type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -194,9 +205,9 @@ BEGIN
     RETURN is_free OR EXISTS (SELECT FROM @extschema@._inbox_find_packed(type, ARRAY[key]));
 END $$;
 
--- Turns an old claim into a row of inbox_claim_kept. Returns false if there is no such claim. Whoever wants to change
--- the same claim, or to give it back, waits until this transaction ends.
--- Expects the gate, and takes the lock of that row.
+-- Makes sure that a packed claim, or one in the ring's oldest table, has a row in inbox_claim_kept, where it can be
+-- changed. Returns false if there is no such claim. Another transaction that wants to change or delete the same claim
+-- waits until this one ends. Expects inbox_claim_ring to be locked against rotation, and locks that row.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_claim(type text, key text, oldest_table integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -225,8 +236,9 @@ BEGIN
     RETURN true;
 END $$;
 
--- Notes that an old claim was given back in this generation of the ring.
--- Expects the gate and the claim's row in inbox_claim_kept. Takes the advisory lock of its hash in shared mode.
+-- Notes in inbox_claim_returned that an old claim was given back in this generation of the ring. Expects
+-- inbox_claim_ring to be locked against rotation, and the claim's row in inbox_claim_kept to be locked. Takes the
+-- advisory lock of its hash in shared mode.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_return_packed(type text, key text, generation bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE

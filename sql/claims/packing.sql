@@ -1,8 +1,9 @@
--- Packing: makes and merges runs of packed claims, one small step at a time. Each step is complete when it commits, so
--- it does not matter when one is cancelled. A step waits for nobody: it gives up after rotation_lock_timeout.
+-- Packing turns the rows of the ring's oldest table into runs of hashes (see packed.sql), and merges runs. It works in
+-- small steps. Each step is complete when it commits, so any step can be cancelled without harm. If a step has to wait
+-- for a lock, it gives up after rotation_lock_timeout.
 -- Access: operator.
 
--- Whether new claims fill the current table. Then older ones are packed.
+-- Whether the current table of the ring has reached claim_table_size. Only then are older claims packed.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_full(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
@@ -10,7 +11,8 @@ DECLARE
     current regclass := '@extschema@.inbox_claim_' || ring.generation % 3;
 BEGIN
     IF ring.generation = 1 THEN
-        -- A claim from before the first rotation is not new: a dump is being restored.
+        -- If the table has a claim from before the first rotation, a dump is being restored into it. Its size then does
+        -- not count.
         IF (SELECT c.claimed_at FROM @extschema@.inbox_claim_1 c ORDER BY c.consumer, c.message_id
             LIMIT 1) < ring.sealed_at
         THEN
@@ -26,11 +28,13 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_due(ring @extschema@.in
 LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ring.packed_at IS NULL AND @extschema@._inbox_is_full(ring)
-        -- Otherwise, this ring has never sealed the table. Its claims are of unknown age, and probably come from a dump
-        -- whose row of the ring will bring another salt.
+        -- Only pack a table that this ring has sealed. Other claims are of unknown age, and probably come from a dump
+        -- that is being restored. That dump's row of inbox_claim_ring will bring another salt, with which our hashes
+        -- could not be found.
         AND ring.generation >= 2 AND ring.oldest_sealed_at > '-infinity'
-        AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one must be left for merging
-        AND NOT EXISTS (     -- a subscriber of an older publication would lose the claims
+        AND cardinality(@extschema@._inbox_free_runs()) > 1     -- one table must stay free for merging
+        -- If a publication has the claim tables but not the packed ones, its subscriber would lose the claims.
+        AND NOT EXISTS (
             SELECT FROM pg_publication_rel p
             WHERE p.prrelid = '@extschema@.inbox_claim_0'::regclass AND NOT EXISTS (
                 SELECT FROM pg_publication_rel o
@@ -50,8 +54,8 @@ BEGIN
     RETURN claims;
 END $$;
 
--- Packs the next claims of the table that is emptied next. Returns false if another transaction is in the way.
--- Expects the row lock of the ring, and locks the claims that it copies to inbox_claim_kept.
+-- Packs the next at_most claims of the ring's oldest table into a new run. Returns false if another transaction is in
+-- the way. Expects the row of inbox_claim_ring to be locked, and locks the claims that it copies to inbox_claim_kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack_claims(ring @extschema@.inbox_claim_ring, at_most integer)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -74,7 +78,8 @@ BEGIN
     IF last IS NOT NULL THEN
         claims := claims || format(' AND (c.consumer, c.message_id) <= (%L, %L)', last[1], last[2]);
     END IF;
-    -- The lock makes sure that the claim is not being given back.
+    -- Claims with more than their key keep a row. FOR KEY SHARE makes sure that no transaction is deleting the claim
+    -- that is copied.
     EXECUTE format(
         'INSERT INTO @extschema@.inbox_claim_kept (consumer, message_id, claimed_at, attributes, processed_at, attempts)
          SELECT c.consumer, c.message_id, c.claimed_at, c.attributes, c.processed_at, c.attempts
@@ -91,7 +96,7 @@ BEGIN
         VALUES (run, 'READY', ring.generation - 2, packed_from, packed_to,
             @extschema@._inbox_write_pages(run, pages, hashes), pages, @extschema@._inbox_run_names(names));
     END IF;
-    -- The first step, or the table is not restored yet.
+    -- Count from zero if this is the first step, or if the table is empty because its restore is still to come.
     IF ring.packed_to IS NULL OR @extschema@._inbox_count_oldest(ring, 1) = 0 THEN
         ring.packed_claims := 0;
     END IF;
@@ -105,9 +110,9 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Whether the runs have all claims of the oldest table, which was packed to its end. A sealed table only loses rows. If
--- it has gained some, a dump was restored into it, and packing starts again.
--- Only in that case does it lock and change the row of the ring.
+-- Whether the runs have all claims of the oldest table, after packing has reached its end. A sealed table can only lose
+-- rows. If it has more than were packed, a dump was restored into it. In that case, and only then, this locks and
+-- changes the row of inbox_claim_ring, so that packing starts again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_packing_is_complete(ring @extschema@.inbox_claim_ring) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -120,8 +125,8 @@ BEGIN
         WHERE r.state = 'READY' AND r.generation >= ring.generation - 2 AND NOT @extschema@._inbox_is_intact(r));
 END $$;
 
--- Does one step. Returns false if there is nothing to do, or if another transaction is in the way.
--- Takes the row lock of the ring.
+-- Does one step of packing or merging. Returns false if there is nothing to do, or if another transaction is in the
+-- way. Locks the row of inbox_claim_ring.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_pack(at_most integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -132,16 +137,19 @@ BEGIN
     IF NOT @extschema@._inbox_is_full(ring) AND ring.runs IS NULL THEN
         RETURN false;
     END IF;
-    -- A step that is cancelled would be repeated for ever. Ten claims take about a tenth of a millisecond.
+    -- The step must fit into statement_timeout, or it would be cancelled and repeated for ever. Ten claims take about a
+    -- tenth of a millisecond, so this uses about a tenth of the timeout.
     at_most := greatest(500, least(at_most, @extschema@._inbox_statement_timeout() * 10));
     old_timeout := @extschema@._inbox_set_lock_timeout(@extschema@._inbox_read_setting('rotation_lock_timeout'));
-    -- Keeps rotations away, and a second step at the same time.
+    -- This row lock keeps rotations and other packing steps away.
     SELECT r.* INTO ring FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation FOR NO KEY UPDATE;
-    -- If the lists differ, only one of the two tables has been restored so far.
+    -- inbox_claim_ring.runs and inbox_claim_run both list the runs. If they differ, a restore has loaded only one of
+    -- the two tables so far, and nothing may be changed.
     IF FOUND AND ring.runs IS NOT DISTINCT FROM @extschema@._inbox_ready_runs() THEN
         has_worked := @extschema@._inbox_packing_is_due(ring) AND @extschema@._inbox_pack_claims(ring, at_most)
             OR @extschema@._inbox_merge_runs(at_most);
-        -- Do not wait until the old tables are emptied: a dump can miss their rows, but have the list from before.
+        -- Update the list of runs now, and not only when the replaced runs are emptied. Otherwise, a dump could have
+        -- the old list, but miss the rows of the runs in it.
         UPDATE @extschema@.inbox_claim_ring r SET runs = @extschema@._inbox_ready_runs()
         WHERE r.generation = ring.generation AND r.runs IS DISTINCT FROM @extschema@._inbox_ready_runs();
     END IF;

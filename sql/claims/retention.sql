@@ -1,9 +1,11 @@
--- How long the ring keeps claims. Plain consumers and streams share its tables, so the longest retention counts.
+-- How long the ring of claim tables keeps claims. Plain consumers and streams share these tables, so the longest of
+-- their retentions applies to all. A stream is a sequence whose contexts never end.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_stream(ordering text, required_types text[]) RETURNS boolean
 LANGUAGE sql IMMUTABLE RETURN ordering <> 'conditions' AND required_types = '{}';
 
--- What a sequence asks of the ring, or NULL. An arrival stream with the default retention follows claim_retention.
+-- Returns the retention that a sequence needs from the ring. That is NULL if it is not a stream. It is also NULL for an
+-- arrival stream with the default retention of 14 days, which follows the setting claim_retention instead.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_retention(ordering text, required_types text[], retention interval)
 RETURNS interval
 LANGUAGE sql IMMUTABLE RETURN CASE
@@ -11,7 +13,8 @@ LANGUAGE sql IMMUTABLE RETURN CASE
     THEN retention
 END;
 
--- The indexes can answer ">= ''". Otherwise, Postgres would expect to read whole tables, and compile the statements.
+-- Returns the retention of the ring. The conditions ">= ''" are always true, but let the planner use the indexes. With
+-- enable_seqscan off, reading whole tables would look so expensive that Postgres would JIT-compile the query.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ring_retention() RETURNS interval
 LANGUAGE plpgsql STABLE AS $$
 DECLARE
@@ -24,7 +27,8 @@ BEGIN
         (SELECT max(f.retention) FROM @extschema@.sequence_former_type f WHERE f.sequence_name >= ''));
 END $$;
 
--- Returns that retention and the stream that asks for it, which is NULL if claim_retention does.
+-- Returns the retention of the ring, and the stream that needs it. The stream is NULL if claim_retention is at least as
+-- long as what any stream needs.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_longest_retention(OUT retention interval, OUT stream text)
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE

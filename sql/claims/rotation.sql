@@ -1,9 +1,11 @@
--- Rotates the ring, and empties the tables of expired claims.
+-- Rotates the ring of claim tables, and empties the tables of expired claims. ring.sql explains the ring, and
+-- packed.sql the runs of packed claims. The gate is the table lock of inbox_claim_ring. To close it is to take it in
+-- EXCLUSIVE mode, which waits for all transactions with claims, and makes new claims wait.
 -- Access: operator.
 
--- Returns when the ring may be rotated. The table that is emptied must have been sealed for a whole retention. The
--- current table must have been in use for half of one, so that rotations come at regular intervals. If the current
--- table is full, it is enough that the claims of the other one are packed.
+-- Returns when the ring may be rotated. The oldest table, which is then emptied, must have been sealed for a whole
+-- retention. The current table must have been in use for half of one, so that rotations come at regular intervals. If
+-- the current table is full, it is enough that the claims of the oldest table are packed.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_next_rotation(ring @extschema@.inbox_claim_ring) RETURNS timestamptz
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
@@ -22,8 +24,8 @@ BEGIN
         END);
 END $$;
 
--- Whether inbox_claim_kept has a row of a claim that was made until this time. Such a row must be deleted before its
--- claim. Otherwise it would belong to the next claim of the message.
+-- Whether inbox_claim_kept has a row for a claim that was made at or before claimed_to. Such a row must be deleted
+-- before its claim is. Otherwise, it would seem to belong to the next claim of the same message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_kept_claims(claimed_to timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -44,8 +46,8 @@ BEGIN
     ELSIF ring.packed_at IS NULL THEN
         RETURN false;
     END IF;
-    -- The question is which snapshots see this version of the row. A stored transaction id would be wrong after a
-    -- restore.
+    -- Every snapshot must see the finished packing, that is, the current version of the ring's row. This uses the row's
+    -- xmin, because a transaction id that is stored in a column would be wrong after a restore.
     RETURN @extschema@._inbox_is_visible_to_all(
             (SELECT r.xmin FROM @extschema@.inbox_claim_ring r WHERE r.generation = ring.generation), ring.packed_at)
         AND @extschema@._inbox_packing_is_complete(ring);
@@ -56,10 +58,11 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_old_runs(ring @extschema@.inbox_cl
 RETURNS @extschema@.inbox_claim_run[]
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- If the lists differ, only one of the two tables has been restored so far.
+    -- inbox_claim_ring.runs and inbox_claim_run both list the runs. If they differ, a restore has loaded only one of
+    -- the two tables so far, and nothing may be emptied.
     IF ring.runs IS DISTINCT FROM @extschema@._inbox_ready_runs() THEN
         RETURN '{}';
-    -- Citus has none, and cannot run the next statement.
+    -- Citus has no runs, and cannot run the next statement.
     ELSIF NOT EXISTS (SELECT FROM @extschema@.inbox_claim_run) THEN
         RETURN '{}';
     END IF;
@@ -67,7 +70,9 @@ BEGIN
         SELECT r FROM @extschema@.inbox_claim_run r
         WHERE CASE
             WHEN EXISTS (SELECT FROM @extschema@.inbox_claim_run m WHERE m.state = 'MERGING' AND r.id = ANY (m.sources))
-                THEN false     -- a new run could take its table
+                -- Keep the sources of an unfinished merge. If one were freed, a new run could take its table, and would
+                -- be merged in its place.
+                THEN false
             WHEN @extschema@._inbox_has_expired(r.claimed_to)
                 THEN r.state <> 'READY' OR NOT @extschema@._inbox_has_kept_claims(r.claimed_to)
             ELSE r.state = 'REPLACED' AND @extschema@._inbox_is_visible_to_all(r.xmin, r.changed_at) AND NOT EXISTS (
@@ -77,19 +82,20 @@ BEGIN
         END AND NOT @extschema@._inbox_has_readers(('@extschema@.inbox_packed_' || r.id)::regclass));
 END $$;
 
--- Empties the oldest table and makes it the current one. The caller has closed the gate, and stores the result.
--- Takes the exclusive lock of that table.
+-- Empties the oldest table and makes it the current one. Returns the new row for inbox_claim_ring, which the caller
+-- stores. Expects the gate to be closed, and takes the exclusive lock of the oldest table.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rotate(ring @extschema@.inbox_claim_ring)
 RETURNS @extschema@.inbox_claim_ring
 LANGUAGE plpgsql AS $$
 DECLARE
-    now    timestamptz := clock_timestamp();     -- all claims were committed before this
+    now    timestamptz := clock_timestamp();     -- the gate is closed, so all claims were committed before this
     oldest regclass := '@extschema@.inbox_claim_' || (ring.generation + 1) % 3;
 BEGIN
-    -- A restore does not pass the gate. Only with this lock is it certain that none has just filled the table.
+    -- A restore inserts claims without taking the gate. Only with this lock is it certain that no restore has just
+    -- filled the table.
     PERFORM @extschema@._inbox_lock_table(oldest);
     IF ring.oldest_sealed_at = '-infinity' AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
-        ring.oldest_sealed_at := now;     -- the age of these claims is unknown
+        ring.oldest_sealed_at := now;     -- restored claims of unknown age: keep them for a whole retention
     ELSIF ring.packed_at IS NOT NULL AND ring.packed_claims = 0 AND @extschema@._inbox_count_oldest(ring, 1) > 0 THEN
         ring.packed_at := NULL;
     ELSIF ring.packed_at IS NOT NULL OR NOT @extschema@._inbox_has_kept_claims(ring.oldest_sealed_at) THEN
@@ -114,7 +120,8 @@ DECLARE
     ring @extschema@.inbox_claim_ring := @extschema@._inbox_read_ring();
     run  @extschema@.inbox_claim_run;
 BEGIN
-    IF ring IS DISTINCT FROM seen THEN     -- two rotations in a row would delete new claims
+    -- Another session may have rotated since, and a second rotation in a row would delete new claims.
+    IF ring IS DISTINCT FROM seen THEN
         RETURN false;
     END IF;
     FOREACH run IN ARRAY old_runs LOOP
@@ -130,7 +137,8 @@ BEGIN
     IF rotates THEN
         ring := @extschema@._inbox_rotate(ring);
     END IF;
-    -- A new row makes older snapshots fail with 40001, which an UPDATE does not do if the key stays the same.
+    -- Replace the row of the ring instead of updating it. A transaction with an older snapshot then gets 40001 when it
+    -- locks the row FOR KEY SHARE, which it would not after an UPDATE that keeps the key.
     ring.salt := coalesce(ring.salt, gen_random_uuid());
     DELETE FROM @extschema@.inbox_claim_ring r WHERE r.generation <= seen.generation;
     INSERT INTO @extschema@.inbox_claim_ring VALUES (ring.*);
@@ -138,8 +146,9 @@ BEGIN
 END $$;
 
 -- Rotates the ring and empties the tables of old runs, if it is time. Gives up if another transaction is in the way. If
--- it has locked the ring, new claims wait until this transaction ends. The arguments are the columns of
--- inbox_housekeeping_status. This transaction must not have made a claim.
+-- it has closed the gate, has_locked is true, and new claims wait until this transaction ends. gate_failures and
+-- gate_holders are the columns of inbox_housekeeping_status. This transaction must not have made a claim: it does not
+-- wait for its own lock, and would seal that claim before it is committed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_empty_tables(
     INOUT gate_failures integer, INOUT gate_holders text[], OUT rotated boolean, OUT has_locked boolean)
 LANGUAGE plpgsql AS $$
@@ -181,8 +190,8 @@ EXCEPTION     -- this releases the locks at once
         END IF;
 END $$;
 
--- Deletes what inbox_claim_kept has of expired claims, and the notes that no run needs any more.
--- Locks the rows that it deletes, and skips the claims that are locked.
+-- Deletes the rows of expired claims from inbox_claim_kept, and the rows of inbox_claim_returned that no run needs any
+-- more. Locks the rows that it deletes, and skips the claims that are locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_kept_claims(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -1,7 +1,8 @@
--- The tables of runs: allocates, writes and verifies them.
+-- Allocates, writes and verifies the tables of runs. A run is a sorted set of packed claims in one of the tables
+-- inbox_packed_0 to inbox_packed_19, and each of its rows is a page of hashes (see packed.sql).
 -- Access: operator.
 
--- Returns what inbox_claim_ring stores about the runs.
+-- Returns the value that inbox_claim_ring.runs should have: the id, generation and number of pages of each READY run.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ready_runs() RETURNS bigint[]
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
@@ -19,10 +20,10 @@ LANGUAGE sql AS $$
     SELECT ARRAY(SELECT i FROM generate_series(0, 19) AS i
         WHERE i NOT IN (SELECT r.id FROM @extschema@.inbox_claim_run r) ORDER BY i) $$;
 
--- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting at the gate,
--- and a parallel pg_dump fails if another session waits for an exclusive lock on a table that it is dumping. But a
--- transaction releases its locks one by one, so the consumer that has just left the gate gets 20 ms to let go of this
--- table, too.
+-- Locks a table exclusively, or raises 55P03. It must not queue for the lock: new claims may be waiting for our lock on
+-- inbox_claim_ring, and a parallel pg_dump fails if another session waits for an exclusive lock on a table that it is
+-- dumping. But a transaction releases its locks one by one, so a consumer that has just released inbox_claim_ring may
+-- still hold this table. This therefore keeps trying for 20 ms.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_table(claims regclass) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -48,9 +49,9 @@ BEGIN
     EXECUTE format('TRUNCATE %s', claims);
 END $$;
 
--- Returns an empty table for a new run. A cancelled step can have left pages in it, and so can the restore of a run
--- that is gone.
--- Expects the row lock of the ring, and locks the table if it must empty it.
+-- Returns the id of an empty table for a new run. A free table can still have pages, from a cancelled step or from the
+-- restore of a run that is gone, and is then emptied. Expects the row of inbox_claim_ring to be locked, and locks the
+-- table if it must empty it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_allocate_run() RETURNS integer
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -63,12 +64,13 @@ BEGIN
     RETURN run;
 END $$;
 
--- How many hashes a page has on average. Three chunks of TOAST hold 499, and a fourth would take a quarter of a block
--- however short it is. With 470, only one page in ten needs it.
+-- How many hashes a page has on average. Three TOAST chunks hold 499 hashes, and a fourth chunk would take a quarter of
+-- a block, however short it is. With an average of 470, only one page in ten needs the fourth.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_page_size() RETURNS integer
 LANGUAGE sql IMMUTABLE RETURN 470;
 
--- Returns what a run stores about these claim names. Each lookup reads the list, so a long one is left out.
+-- Returns the value for inbox_claim_run.names. Each lookup reads that list, so above 200 names it is NULL, which means
+-- that the run may have any name.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_run_names(names text[]) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN cardinality(names) <= 200 THEN names END;
 
@@ -101,8 +103,8 @@ BEGIN
     RETURN claimed_to <= clock_timestamp() - @extschema@._inbox_ring_retention();
 END $$;
 
--- Whether the table of a run has fewer claims than were written to it: a dump is being restored, or was incomplete.
--- Nobody needs those of an expired run, and a dump may lack them.
+-- Whether the table of a run has fewer claims than were written to it, because a dump is being restored, or was
+-- incomplete. Always false for an expired run: nobody needs its claims, and a dump may lack them.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lacks_claims(run @extschema@.inbox_claim_run) RETURNS boolean
 LANGUAGE plpgsql STABLE AS $$
@@ -114,8 +116,9 @@ BEGIN
     RETURN stored < run.claims AND NOT @extschema@._inbox_has_expired(run.claimed_to);
 END $$;
 
--- The same question for a step of housekeeping, which must not read gigabytes. For a run of over 2,000 pages, it is
--- enough that the pages exist that the step needs: by default the last one written, which a restore loads last.
+-- The opposite of _inbox_lacks_claims(), for a step of housekeeping, which must not read gigabytes. A run of over 2,000
+-- pages counts as intact if the pages from `first` to `last` exist. By default, that is only the last page written,
+-- which a restore loads last.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_intact(
     run @extschema@.inbox_claim_run, first bigint DEFAULT NULL, last bigint DEFAULT NULL)
 RETURNS boolean

@@ -17,9 +17,9 @@ BEGIN
     END IF;
 END $$;
 
--- Whether every snapshot that could be a dump's sees what a committed transaction wrote. pg_dump locks the table of an
--- extension only when it copies it, so until then its snapshot is all that shows it. This reads only columns that every
--- role can see.
+-- Whether every snapshot that could belong to a dump sees what the committed transaction `writer` has written. Looking
+-- at locks would not do: pg_dump locks the table of an extension only when it copies it, and until then only its
+-- snapshot shows that it is running. This reads only columns of the statistics views that every role can see.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_visible_to_all(writer xid, written_at timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -28,9 +28,9 @@ BEGIN
     RETURN NOT EXISTS (
         SELECT FROM pg_stat_activity a
         WHERE a.datname = current_database() AND a.pid <> pg_backend_pid() AND age(a.backend_xmin) >= age(writer)
-          -- Neither autovacuum nor VACUUM.
+          -- Ignore autovacuum and VACUUM.
           AND a.usesysid IS NOT NULL AND a.pid NOT IN (SELECT v.pid FROM pg_stat_progress_vacuum v)
-          -- The gate takes care of consumers.
+          -- Ignore consumers: before it empties a table, housekeeping waits for their lock on inbox_claim_ring.
           AND NOT EXISTS (SELECT FROM @extschema@._inbox_gate_holders() h WHERE h.pid = a.pid))
     AND NOT EXISTS (
         -- A standby without hot_standby_feedback does not report its snapshots. A dump there gets a minute to lock the

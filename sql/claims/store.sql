@@ -1,4 +1,5 @@
--- The claim store. Only this file, store_batch.sql and store_views.sql know where a claim lives:
+-- The claim store. A claim is a unique row that remembers a message id. Only this file, store_batch.sql and
+-- store_views.sql know whether a claim is in the ring of claim tables (ring.sql), or in sequential_inbox_idempotence:
 --
 --     claim of                in the ring             in sequential_inbox_idempotence
 --     ---------------------   ---------------------   ----------------------------------------
@@ -6,16 +7,21 @@
 --     a sequence that ends    no                      yes, and it is deleted with its instance
 --     a stream                under its stream name   too, if inbox_claim() made it
 --
--- One unique key arbitrates between all ways of claiming a message: that of the ring, unless the sequence ends. A
--- declaration can turn a stream into a sequence that ends, and back, so a claim also looks into the other place, which
--- then only has old claims.
+-- Concurrent claims of a message always meet in one unique key: that of sequential_inbox_idempotence if the sequence
+-- ends, and otherwise that of the ring. A declaration can turn a stream into a sequence that ends, and back. A new
+-- claim therefore also searches the other place, which can have claims from before that change.
 --
--- A claim in the ring has no time of processing, which would take a second write. For a stream, that is the time of the
--- claim unless the message was stored. The claim of a stored message says so by counting its attempts, from 0.
+-- A claim in the ring usually has no time of processing, which would take a second write. For a stream, the time of the
+-- claim stands in for it, unless the message was stored first. The claim of a stored message is marked by its column
+-- attempts, which is then 0 or more instead of NULL.
 --
 -- For a plain consumer, the declaration and the instance are NULL, and its name stands in for the message type.
+--
+-- The gate is the lock on inbox_claim_ring that keeps housekeeping from rotating the claim tables. To "give a claim
+-- back" is to delete it, so that its message can run again. A record is a stored message's row in sequenced_message.
 
--- A message type and a plain consumer of the same name have separate claims. The "claim name" tells them apart.
+-- A message type and a plain consumer of the same name must have separate claims in the ring. Each claim is therefore
+-- stored under a "claim name": the consumer's name, or for a stream, chr(1) followed by the type.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_stream_name(type text) RETURNS text
 LANGUAGE sql IMMUTABLE RETURN chr(1) || type;
 
@@ -52,7 +58,7 @@ SELECT CASE
         THEN @extschema@._inbox_stream_name(type)
 END $$;
 
--- Returns the instance that has claimed a message. The ring does not know it.
+-- Returns the instance that has claimed a message, or NULL. Claims in the ring have no instance, and are not searched.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claiming_instance(type text, key text) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -69,8 +75,8 @@ DECLARE
     ring_name text := @extschema@._inbox_ring_name(declared, type);
 BEGIN
     IF declared.name IS NOT NULL THEN
-        -- With "=", a plan for a tiny table may as well choose the index of the instances, and then reads all claims of
-        -- the type. Only the primary key has this order.
+        -- BETWEEN and ORDER BY force the primary key, which is the only index with this order. With "=", a plan for a
+        -- tiny table may choose the index on sequence_instance_id instead, and then reads all claims of the type.
         PERFORM FROM @extschema@.sequential_inbox_idempotence c
         WHERE c.message_type = type AND c.idempotence_id BETWEEN key AND key ORDER BY c.idempotence_id LIMIT 1;
         IF FOUND AND @extschema@._inbox_keeps_snapshot() THEN
@@ -99,17 +105,19 @@ BEGIN
         ELSIF NOT @extschema@._inbox_insert_plain_claim(name, key) THEN
             RETURN false;
         END IF;
-        -- Unlike a lookup, the insert has waited for a delivery under this name, or has raised 40001 because of a newer
-        -- one. Deleted, the row still makes later deliveries wait. They then find the caller's claim, so only one side
-        -- needs to take both names.
+        -- The claim was inserted only to be deleted again. Unlike a lookup, the insert has waited for a concurrent
+        -- delivery under this name, or has raised 40001 if one has committed after our snapshot. Even when deleted, the
+        -- row makes later deliveries under this name wait. They then find the caller's claim under the other name, so
+        -- only one of two concurrent deliveries needs to take both names.
         PERFORM @extschema@._inbox_delete_plain_claim(name, key, true);
     END LOOP;
     RETURN true;
 END $$;
 
--- Without a context, the key of a message lacks its type. Two further claims therefore bind the id to the first type
--- that it comes with: one for the sequence, which arbitrates, and one for the type. Returns false if another type has
--- the id. Takes the gate and the claims.
+-- Without a context, a message is claimed under its sequence's name, and not under its type. To notice when two types
+-- use the same id, this makes two further claims for the id. The one under chr(1) twice and the sequence's name decides
+-- which delivery is the first. The one under chr(1) three times and the type remembers that delivery's type. Returns
+-- false if another type has the id. Takes the gate and these claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_to_type(sequence text, type text, key text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -167,10 +175,12 @@ SELECT CASE
         ELSE @extschema@._inbox_insert_sequenced_claim(declared, type, key, instance, purpose)
 END $$;
 
--- Does the same with fewer statements, for a message of a stream that runs now, at READ COMMITTED. Takes the gate.
+-- Like _inbox_insert_claim(), with fewer statements. Only for a message of a stream that runs now, at READ COMMITTED.
+-- Takes the gate.
 --
---     may_be_plain   whether a claim of the plain consumer with the name of the type also makes it a duplicate. Such a
---                    delivery takes both names, so it has either committed by now, or will wait for this claim
+--     may_be_plain   whether the message is also a duplicate if it was claimed without a context, under the plain name.
+--                    A delivery without a context takes both names (see _inbox_reserve_names()), so it has either
+--                    committed by now, or will wait for this claim
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_stream_claim(type text, key text, may_be_plain boolean)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -198,8 +208,9 @@ END $$;
 -- Gives a claim back, unless its message is processed or belongs to another instance. Expects the instance to be
 -- locked, and locks the claim.
 --
---     is_unfinished   whether the caller knows that neither is so. The ring cannot tell for a stream, so otherwise such
---                     a claim stays
+--     is_unfinished   whether the caller knows that the message is unprocessed and belongs to this instance. A stream's
+--                     claim in the ring shows neither, so without this, it is only deleted together with a row in
+--                     sequential_inbox_idempotence
 --     failures        the attempts that the claim had
 CREATE OR REPLACE FUNCTION @extschema@._inbox_delete_claim(
     declared @extschema@.sequence_type, type text, key text, instance bigint, is_unfinished boolean DEFAULT true,
@@ -266,8 +277,9 @@ BEGIN
         ORDER BY c.place DESC LIMIT 1);
 END $$;
 
--- A message may have been stored for so long that its claim in the ring expires soon, or is gone. Only the current
--- table keeps it for a whole retention from now on. Takes the gate and the claims.
+-- Moves the claims of stored messages into the current table of the ring, so that they last for a whole retention from
+-- now on. A message may have been stored for so long that its claim expires soon, or is already gone. Takes the gate
+-- and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_claims(ring_name text, keys text[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -290,16 +302,18 @@ BEGIN
     END LOOP;
 END $$;
 
--- Does the same, except for claims that have used less than a tenth of their retention. Moving a packed claim is slow
--- and leaves a row in inbox_claim_returned, and a busy inbox packs within minutes. Takes the gate and the claims.
+-- Like _inbox_renew_claims(), but leaves a claim where it is if it has used less than a tenth of its retention. A busy
+-- inbox packs claims within minutes, and moving a packed claim is slow and leaves a row in inbox_claim_returned. Takes
+-- the gate and the claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_renew_old_claims(ring_name text, keys text[], stored_since timestamptz)
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     claimed text[];
 BEGIN
-    -- A claim is made in the transaction that stores its message, or later, and only a rotation takes it out of the
-    -- current table. An older snapshot could miss that rotation.
+    -- If the messages were stored after the last rotation, their claims are still in the current table: a claim is made
+    -- in the transaction that stores its message, or later. That reasoning needs READ COMMITTED, because an older
+    -- snapshot could miss a rotation.
     IF NOT @extschema@._inbox_keeps_snapshot()
         AND stored_since > (SELECT r.sealed_at FROM @extschema@.inbox_claim_ring r ORDER BY r.generation DESC LIMIT 1)
         AND stored_since <= clock_timestamp()     -- otherwise the clock was set back
@@ -341,7 +355,8 @@ BEGIN
     END IF;
 END $$;
 
--- Keeps the number of failures in a claim, for the next failure. Expects the claim.
+-- Stores the number of a message's failures in its claim, so that the count can go on if it fails again. Expects the
+-- caller to hold the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remember_attempts(type text, key text, is_plain boolean, failures integer)
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -379,15 +394,15 @@ BEGIN
     RETURN merged IS NOT NULL;
 END $$;
 
--- The claim of a skipped message can outlive its record, and must not say then that the message was processed. Takes
--- the gate, and locks the claim.
+-- Marks the claim of a message that an operator has skipped. The claim can outlive the record, and would then look like
+-- that of a processed message. Takes the gate, and locks the claim.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_mark_skipped(type text, key text, is_plain boolean) RETURNS boolean
 LANGUAGE sql AS $$ SELECT @extschema@._inbox_annotate_claim(type, key, is_plain, '{"inbox_skipped": true}', NULL) $$;
 
--- Whether this transaction, or a subtransaction of it, has written a row that it sees. It is enough to look at the
--- transactions that are not older than this one. pg_xact_status() raises an error if a frozen row has an older id that
--- only looks like a new one.
+-- Whether a visible row with the xmin `writer` was written by this transaction or one of its subtransactions. That is
+-- so if the writer is still in progress. Only ids from this transaction's own id on need checking. A frozen row can
+-- have an old id that has wrapped around and looks like a future one, for which pg_xact_status() raises an error.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_own_write(writer xid) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -425,7 +440,7 @@ END $$;
 
 -- Whether the ring has claims of this name.
 --
---     or_packed   whether a run that may have the name counts, too
+--     or_packed   whether it is also true if a run of packed claims may have the name
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_claims(claim_name text, or_packed boolean) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -453,9 +468,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- A foreign key cannot delete claims in the ring. Without this trigger, a resend of a message that was deleted with its
--- instance would be a duplicate, although nobody has handled it. The DELETE has locked the instance; this locks the
--- claims.
+-- The trigger function that deletes the claims of an instance's unprocessed messages from the ring when the instance is
+-- deleted. No foreign key can do that. Without it, a resend of such a message would be a duplicate, although nobody has
+-- handled it. The DELETE has locked the instance, and this locks the claims.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_give_back_claims() RETURNS trigger
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -475,7 +490,7 @@ BEGIN
 END $$;
 DO $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- Citus does not support triggers
         CREATE OR REPLACE TRIGGER sequence_instance_give_back BEFORE DELETE ON @extschema@.sequence_instance
             FOR EACH ROW EXECUTE FUNCTION @extschema@._inbox_give_back_claims();
     ELSIF EXISTS (

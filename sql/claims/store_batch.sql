@@ -1,5 +1,7 @@
 -- The claim store for many claims at once. store.sql says where a claim lives. As in ordering/batch.sql, the parameter
 -- ns selects messages from the parallel arrays of a batch.
+--
+-- The gate is the lock on inbox_claim_ring that keeps housekeeping from rotating the claim tables.
 
 -- Claims messages of a plain consumer, in the order of their ids, so that two batches cannot deadlock. Returns the new
 -- ones. Takes the gate.
@@ -17,16 +19,19 @@ LANGUAGE plpgsql AS $$
 BEGIN
     RETURN ARRAY(
         SELECT k.key FROM unnest(keys) AS k (key)
-        WHERE declared.name IS NOT NULL AND (     -- a stream usually has no row at all
+        -- First check once whether the type has any row here. A stream usually has none.
+        WHERE declared.name IS NOT NULL AND (
             SELECT true FROM @extschema@.sequential_inbox_idempotence c WHERE c.message_type = type
             ORDER BY c.idempotence_id LIMIT 1) AND (
-            SELECT true FROM @extschema@.sequential_inbox_idempotence c     -- only the primary key has this order
+            -- BETWEEN and ORDER BY force the primary key: see _inbox_is_claimed().
+            SELECT true FROM @extschema@.sequential_inbox_idempotence c
             WHERE c.message_type = type AND c.idempotence_id BETWEEN k.key AND k.key
             ORDER BY c.idempotence_id LIMIT 1));
 END $$;
 
--- Returns the types of the selected messages, sorted. Callers loop over this array, and not with FOR over a query: its
--- cursor would get flat copies of the arrays, in which each subscript walks through all elements before it.
+-- Returns the distinct types of the selected messages, sorted. Callers loop over this array instead of using FOR over a
+-- query. The cursor of such a loop would get flat copies of the batch's arrays, in which finding an element means
+-- walking through all elements before it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_types_in(types text[], ns integer[]) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -36,8 +41,9 @@ BEGIN
     RETURN ARRAY(SELECT DISTINCT types[n] COLLATE "C" FROM unnest(ns) AS n ORDER BY 1);
 END $$;
 
--- Returns for the selected messages whether they have a committed claim, and NULL for the others. It keeps the gate of
--- the ring, so a claim that it does not find can only appear under the unique key that _inbox_insert_claims() uses.
+-- Returns for the selected messages whether they have a committed claim, and NULL for the others. If it searches the
+-- ring, it keeps the gate. A claim that it does not find can therefore only appear in the table into which
+-- _inbox_insert_claims() inserts, where the unique key detects it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_are_claimed(
     declared @extschema@.sequence_type, types text[], keys text[], ns integer[])
 RETURNS boolean[]
@@ -147,8 +153,9 @@ BEGIN
     END IF;
 END $$;
 
--- Deletes the expired rows among the next claims of a stream's message type. Returns their number, and where to go on.
--- Locks only those claims.
+-- Looks at up to batch_size claims of a stream's message type, beginning after the id `after`, and deletes the expired
+-- ones. Returns their number, and the last id that it has looked at, or NULL if it has reached the end. Locks only the
+-- claims that it deletes.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_claim_range(
     type text, after text, claimed_before timestamptz, batch_size integer, OUT removed bigint, OUT last text)
@@ -175,10 +182,12 @@ BEGIN
     GET DIAGNOSTICS removed = ROW_COUNT;
 END $$;
 
--- Deletes expired rows of streams from sequential_inbox_idempotence. An index on their age would slow down every claim
--- in this table. Instead, each call looks at the lowest ids, which are the oldest if ids grow, and at the next part of
--- a round through all ids. Returns whether a tenth of those had expired: then another call pays off, and so expired
--- rows never take more than about that share. Locks the expired claims and the cursor.
+-- Deletes the expired claims of streams from sequential_inbox_idempotence. An index on their age would slow down every
+-- claim in this table. Instead, each call looks at two batches for each type: the lowest ids, which are the oldest if
+-- ids grow, and the next part of a scan through all ids, whose progress is in _inbox_expiry_cursor.
+--
+-- Returns whether at least a tenth of a batch had expired. Housekeeping then calls it again, so expired rows never take
+-- more than about that share of the table. Locks the expired claims and the cursor's row.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_expire_stream_claims(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$

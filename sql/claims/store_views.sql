@@ -1,6 +1,6 @@
 -- Views of the claim store. store.sql says where a claim lives.
 
--- The claims that know their instance. Other layers use the next two views.
+-- The claims that belong to an instance. Code outside claims/ reads them only through the next two views.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS
 SELECT c.sequence_instance_id, c.message_type, c.created_at, c.processed_at, c.attributes
 FROM @extschema@.sequential_inbox_idempotence c;
@@ -17,8 +17,9 @@ CREATE OR REPLACE VIEW @extschema@._inbox_retained AS
 SELECT c.sequence_instance_id AS instance, c.message_type AS type, coalesce(c.processed_at, c.created_at) AS since
 FROM @extschema@._inbox_instance_claim c;
 
--- A message of a stream is processed unless it is stored. If its claim has 0 attempts, it was stored earlier, and
--- the time is unknown. The second comparison of the names lets the join start from the message.
+-- The claims of streams in the ring. A message of a stream is processed unless it is stored, and its time of processing
+-- is normally that of its claim. If the claim has 0 attempts, the message was stored first, so that time is unknown.
+-- The join compares the names in both directions, so that the planner can start from either table.
 CREATE OR REPLACE VIEW @extschema@._inbox_stream_claim AS
 SELECT c.consumer AS name, c.message_id AS id2, c.claimed_at, c.attributes, m.sequence_instance_id,
     coalesce(c.processed_at, CASE WHEN m.id IS NULL AND c.attempts IS DISTINCT FROM 0 THEN c.claimed_at END)
@@ -50,7 +51,8 @@ WHERE NOT c.consumer ^@ chr(1)
 UNION ALL
 SELECT 'sequence', true, c.* FROM @extschema@._inbox_stream_claim c;
 
--- Through the join, an index finds the claims of a stream by id1.
+-- The claims of streams are joined with the known types, instead of cutting the prefix off their names. A query for one
+-- id1 can then use the index of the claim tables.
 CREATE OR REPLACE VIEW @extschema@.inbox_claims AS
 SELECT c.kind, c.name AS id1, c.id2, c.claimed_at, c.attributes, c.sequence_instance_id, c.processed_at
 FROM @extschema@._inbox_claim c WHERE NOT c.has_stream_name

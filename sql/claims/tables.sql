@@ -27,8 +27,8 @@ COMMENT ON TABLE @extschema@.inbox_claim_1 IS
 COMMENT ON TABLE @extschema@.inbox_claim_2 IS
     'Claims of plain consumers and streams: one of the three tables of the ring';
 
--- The row with the highest generation counts. A dump leaves out generation 0, because the script inserts it. No row at
--- all means generation 0, too.
+-- If this table has several rows, the one with the highest generation is valid. A dump of the extension leaves out
+-- generation 0, because the install script inserts that row. An empty table means generation 0, too.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_claim_ring (
     generation       bigint PRIMARY KEY,
     sealed_at        timestamptz NOT NULL,
@@ -126,7 +126,8 @@ CREATE INDEX IF NOT EXISTS inbox_claim_kept_claimed_at ON @extschema@.inbox_clai
 COMMENT ON TABLE @extschema@.inbox_claim_kept IS
     'Old claims with more than their key: attributes, attempts, or the time of processing';
 
--- Each housekeeping inserts a row and deletes the others. With an UPDATE, concurrent calls would wait for each other.
+-- Each call of inbox_housekeeping() inserts a row and deletes the others. If they all updated one row, concurrent calls
+-- would wait for each other.
 CREATE TABLE IF NOT EXISTS @extschema@.inbox_housekeeping_status (
     ran_at        timestamptz PRIMARY KEY,
     gate_failures integer NOT NULL,

@@ -1,5 +1,7 @@
--- The privileges of roles must not be initial ones, or a dump would lack them. Default privileges, a move from
--- inbox.sql and older upgrades make them so. They are revoked inside the script, and granted again outside of it.
+-- Makes sure that pg_dump saves the privileges of roles. PostgreSQL records the privileges that an object gets during
+-- an extension's script as its "initial" ones, and pg_dump leaves those out. That has happened to privileges from ALTER
+-- DEFAULT PRIVILEGES, from a move from inbox.sql, and from older upgrades. This therefore revokes them inside the
+-- script, and grants them again with _inbox_run_outside_script().
 DO $$
 DECLARE
     -- pg_dump calls the first of these, and that calls the others. They are for PUBLIC, because a backup role has no

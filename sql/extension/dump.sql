@@ -1,18 +1,20 @@
--- What pg_dump saves of the extension: all tables, except the filter and the status of housekeeping.
+-- What pg_dump saves of the extension: all tables with data. It leaves out what can be rebuilt: the filter of sealed
+-- claims, and the status and cursors of housekeeping.
 
--- The dump condition of a table that housekeeping truncates. Returns true, or makes the dump fail if the table was
--- emptied after its snapshot although the dump needs the claims. Housekeeping waits for the snapshots that it can see,
--- but not every standby reports them.
+-- pg_dump calls this as the WHERE condition of each claim table that housekeeping truncates. It returns true, or makes
+-- the dump fail if the table was emptied after the dump's snapshot, although the dump needs its claims. Housekeeping
+-- waits for the snapshots that it can see, but not every standby reports its snapshots.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_dump(claims regclass) RETURNS boolean
 LANGUAGE plpgsql STABLE SET search_path FROM CURRENT AS $$
 DECLARE
     has_rows   boolean;
-    claimed_to timestamptz;     -- of the claims that the snapshot has in no other table
+    claimed_to timestamptz;     -- the time of the newest claim that the snapshot has only in this table
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = claims AND c.relfilenode <> pg_relation_filenode(c.oid)) THEN
         RETURN true;
     END IF;
-    EXECUTE format('SELECT EXISTS (SELECT FROM %s)', claims) INTO has_rows;     -- VACUUM FULL keeps them
+    -- VACUUM FULL also gives the table a new file, but keeps its rows visible.
+    EXECUTE format('SELECT EXISTS (SELECT FROM %s)', claims) INTO has_rows;
     SELECT t.claimed_to INTO claimed_to
     FROM (
         SELECT 'inbox_packed_' || r.id, r.claimed_to FROM @extschema@.inbox_claim_run r WHERE r.state <> 'REPLACED'

@@ -33,7 +33,7 @@ BEGIN
             ('sequential_inbox_released_total', '{}', c.released),
             ('sequential_inbox_retried_total', '{}', c.retried),
             ('sequential_inbox_failures_total', '{}', c.failed)) x (metric, label, value)
-        -- A plain consumer receives nothing.
+        -- The decisions of inbox_receive() only exist for sequences.
         WHERE c.kind <> 'consumer'
            OR x.metric <> 'sequential_inbox_received_total';
 END $$;

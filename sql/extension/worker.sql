@@ -1,4 +1,4 @@
--- The background worker.
+-- The SQL functions that the background worker calls. The worker itself is in extension/src/worker.rs.
 -- Access: operator.
 
 INSERT INTO @extschema@.inbox_worker_status DEFAULT VALUES ON CONFLICT DO NOTHING;
@@ -16,8 +16,8 @@ DECLARE
     is_due     boolean;
     more       boolean;
 BEGIN
-    -- "singleton" uses the index. The cost of reading the table would make Postgres compile the query, because
-    -- enable_seqscan is off.
+    -- The condition "singleton" is always true, but lets the planner use the index. With enable_seqscan off, reading
+    -- the whole table would look so expensive that Postgres would JIT-compile the query.
     SELECT now >= greatest(w.next_run_at, w.installed_at + 3 * pause) INTO is_due
     FROM @extschema@.inbox_worker_status w WHERE w.singleton;
     IF NOT FOUND THEN     -- all tables were truncated
@@ -26,7 +26,8 @@ BEGIN
     IF is_due IS NOT TRUE THEN
         RETURN false;
     END IF;
-    -- The next server may not have this parameter: a standby, or the target of a dump.
+    -- If the server parameter claim_retention is longer than the value in the table, copy it there. A promoted standby,
+    -- or the server into which a dump is restored, may lack the parameter, and would delete claims early.
     UPDATE @extschema@.inbox_setting s SET value = retention
     WHERE s.name = 'claim_retention' AND s.value::interval < retention::interval;
     SELECT h.more INTO more FROM @extschema@.inbox_housekeeping(batch_size) AS h;

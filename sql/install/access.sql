@@ -36,8 +36,8 @@ RETURNS text
 LANGUAGE sql STABLE RETURN format('GRANT %s ON %s TO %s %s',
     privilege, target, @extschema@._inbox_grantee(grantee), CASE WHEN is_grantable THEN 'WITH GRANT OPTION' END);
 
--- Returns the GRANT statements that let each role go on with its work, although that now needs objects which this
--- script has created.
+-- Returns the GRANT statements that existing roles need after an upgrade. The functions that they already use may now
+-- need objects that this script has created.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_missing_grants() RETURNS SETOF text
 LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     WITH former AS MATERIALIZED (SELECT * FROM @extschema@._inbox_former_objects()),
@@ -45,8 +45,9 @@ LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
     had (grantee, privilege, name, is_grantable) AS MATERIALIZED (
         SELECT a.grantee, a.privilege_type, f.name, a.is_grantable FROM former f CROSS JOIN aclexplode(f.acl) AS a
         WHERE a.grantee <> f.owner AND f.column_name IS NULL AND (a.grantee, f.name) <> (0, 'inbox_done')),
-    -- A role's access is not stored. It takes three typical privileges, which every version has granted, to infer it,
-    -- so that a single grant made by hand does not count as the whole access.
+    -- The inbox does not store whether a role is a consumer, monitor or operator. This infers it from three typical
+    -- privileges, which every version has granted, so that a single grant made by hand does not count as the whole
+    -- access level.
     had_access AS MATERIALIZED (
         SELECT h.grantee, m.access, bool_and(h.is_grantable) AS is_grantable
         FROM (VALUES

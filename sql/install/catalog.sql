@@ -1,8 +1,8 @@
--- Finds the listed objects in the catalog. The schema may contain others, even with the same names, and they are left
--- alone.
+-- Finds the objects that functions.sql and relations.sql list in the catalog. The schema may contain other objects,
+-- even with the same names, and those are left alone.
 
--- The manual renames the schema by replacing its name in front of a dot in each function. The name must therefore
--- appear nowhere else, so this looks the schema up through a qualified function.
+-- Returns the inbox's schema. The manual's recipe for renaming the schema replaces its name in front of a dot in each
+-- function. The name must therefore appear nowhere else, so this finds the schema through a qualified function name.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_schema() RETURNS regnamespace
 LANGUAGE sql STABLE AS $$
     SELECT p.pronamespace::regnamespace FROM pg_proc p WHERE p.oid = to_regprocedure('@extschema@._inbox_schema()')

@@ -3,7 +3,8 @@
 DO $$
 DECLARE
     messages  regclass := to_regclass('@extschema@.sequenced_message');
-    -- The installed version. NULL if the inbox was an extension until now; every public name is then its own.
+    -- The installed version of inbox.sql. NULL if the inbox was an extension until now. Every object with one of the
+    -- inbox's public names then counts as the inbox's.
     installed integer[] := string_to_array(substring(
         pg_get_function_sqlbody(to_regprocedure('@extschema@.inbox_version()')) FROM '[0-9.]+'), '.');
     obstacles text;
@@ -16,7 +17,8 @@ BEGIN
     WHERE o.edition <> 'extension' AND CASE
         WHEN NOT EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = messages AND a.attname = 'idempotence_id')
             THEN true     -- there is no inbox yet
-        WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false     -- Citus
+        -- On Citus, upgrade/citus.sql has created the new tables in advance.
+        WHEN o.kind = 'TABLE' AND current_setting('inbox_install.has_new_tables', true) = 'on' THEN false
         -- Internal objects have this comment, unless the inbox was restored without any.
         WHEN o.name ^@ '_inbox_' AND o.name <> '_inbox_plain_claim'
             THEN comment IS DISTINCT FROM 'internal' AND obj_description(messages, 'pg_class') IS NOT NULL

@@ -11,10 +11,10 @@ BEGIN
 END $$;
 DO $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- it does not support triggers
+    IF NOT EXISTS (SELECT FROM pg_extension e WHERE e.extname = 'citus') THEN     -- Citus does not support triggers
         CREATE OR REPLACE TRIGGER inbox_claim_ring_replace BEFORE INSERT ON @extschema@.inbox_claim_ring
             FOR EACH ROW WHEN (NEW.generation = 0) EXECUTE FUNCTION @extschema@._inbox_replace_first_generation();
-        -- A seed file may set session_replication_role.
+        -- The trigger must also fire if the file that is loaded sets session_replication_role to replica.
         ALTER TABLE @extschema@.inbox_claim_ring ENABLE ALWAYS TRIGGER inbox_claim_ring_replace;
     ELSIF EXISTS (
         SELECT FROM pg_trigger t

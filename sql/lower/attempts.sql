@@ -1,7 +1,8 @@
--- Attempt counting and backoff for consumers of inbox_claim(), inbox_receive() and inbox_next(). For them a resend
--- wins, so a message can fail before it is due, which inbox_record_failure() would ignore.
+-- Attempt counting and backoff for consumers that use inbox_claim(), inbox_receive() or inbox_next(). With those
+-- functions, a resend of a failed message runs at once, so the message can fail again before its retry is due. They
+-- need a function of their own, because inbox_record_failure() would ignore such a failure.
 
--- Locks the instance, then the claim and the record.
+-- Locks, in this order: the sequence instance, the claim, and the message's row in sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_attempt(
     consumer text, id text, context text, payload bytea, error text,
     type text DEFAULT NULL, "position" bigint DEFAULT NULL, message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL,
@@ -22,11 +23,12 @@ BEGIN
     PERFORM @extschema@._inbox_check_retry_policy(max_attempts, backoff);
     result := 'ignored';
     IF context IS NOT NULL THEN
-        -- The instance may have been rolled back with the message that created it.
+        -- If the failed transaction had created the instance, its rollback has removed it. This creates it again.
         sequence_instance_id := @extschema@.inbox_sequence(consumer, context);
     ELSE
-        -- inbox_fail() cannot see whether the owner of a plain claim has succeeded. The message is unprocessed if
-        -- inbox_put() has stored it and it is still there, or if this transaction can claim it.
+        -- For a plain consumer, inbox_fail() cannot see whether another transaction has processed the message since,
+        -- and would delete that transaction's claim. So check first that the message is unprocessed: either it is still
+        -- stored as READY, from inbox_put(), or this transaction can claim it.
         PERFORM FROM @extschema@.sequenced_message m WHERE m.id = known.id AND (m.state = 'READY') IS TRUE FOR UPDATE;
         IF NOT FOUND AND NOT @extschema@.inbox_claim(consumer, id) THEN
             RETURN;
@@ -37,8 +39,9 @@ BEGIN
     IF @extschema@.inbox_fail(name, id, sequence_instance_id, error, delay, payload, message_key, headers, position)
     THEN
         result := CASE WHEN delay IS NULL THEN 'dead_letter' ELSE 'retry' END;
-        -- A plain claim deletes the record and remembers only its attempts. And for inbox_fail(), NULL means that the
-        -- payload is left out.
+        -- Restore two facts that the calls above lose. inbox_claim() has deleted the row of the earlier failure, and
+        -- has kept its attempts, but not its forgiven_attempts. And inbox_fail() takes a NULL payload to be left out,
+        -- whereas here it is a tombstone.
         UPDATE @extschema@.sequenced_message m
         SET forgiven_attempts = greatest(m.forgiven_attempts, known.forgiven_attempts), is_tombstone = m.payload IS NULL
         WHERE m.message_type = name AND m.idempotence_id = id AND (m.sequence_instance_id IS NULL) = (context IS NULL)

@@ -1,7 +1,11 @@
--- Recording failures, for callers who count the attempts themselves.
+-- inbox_fail() and inbox_fail_message(), for callers who count attempts and choose the retry delay themselves.
+--
+-- Both store a message as FAILED in sequenced_message and delete its claim, the unique row that marks its id as seen.
+-- The two changes commit together, and the message can then run again.
 
--- inbox_receive() returns no instance for a context without a line. A caller who passes that NULL on to inbox_fail()
--- stores a plain message, for which no successor waits.
+-- Warns if a message of an arrival sequence is about to be stored without its context. That mistake is easy to make:
+-- inbox_receive() returns no instance for a context that has no stored messages. If the caller passes that NULL on to
+-- inbox_fail(), the failure is stored like a plain consumer's, and the later messages of its context overtake it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_warn_of_missing_context(type text, key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -17,9 +21,9 @@ BEGIN
     END IF;
 END $$;
 
--- Records a failure and deletes the claim, so that a resend can win. Returns false and changes nothing if the message
--- is already processed or skipped, or if another instance has accepted it since. Expects the instance to be locked, and
--- takes the claim.
+-- Records a failure and deletes the claim, so that a resend can claim the message again. Returns false and changes
+-- nothing if the message is already processed or skipped, or if another instance has accepted it since. Raises an error
+-- if this very transaction has processed it. Expects the instance to be locked, and takes the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea, error text, retry_after interval)
@@ -28,7 +32,8 @@ LANGUAGE plpgsql AS $$
 DECLARE
     type   text := message.message_type;
     key    text := message.idempotence_id;
-    -- The deleted claim still makes all other transactions that want this message wait until this one ends.
+    -- Insert the claim if there is none, only to delete it below. Even a deleted claim makes all other transactions
+    -- that want this message wait until this one ends.
     is_new boolean := @extschema@._inbox_insert_claim(declared, type, key, instance.id, 'stored');
     known  @extschema@.sequenced_message := @extschema@._inbox_find_message(type, key, instance.id IS NULL);
     claim  record;
@@ -47,7 +52,7 @@ BEGIN
     RETURN claim.is_deleted;
 END $$;
 
--- Locks the instance, then the claim and the record.
+-- Locks, in this order: the sequence instance, the claim, and the message's row in sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
     message_type text, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
     retry_after interval DEFAULT NULL, payload bytea DEFAULT NULL, message_key bytea DEFAULT NULL,
@@ -65,11 +70,13 @@ BEGIN
     PERFORM @extschema@._inbox_check_key('message_type', message_type, 'idempotence_id', idempotence_id);
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
     PERFORM @extschema@._inbox_check_content(payload, message_key, headers);
-    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
+    -- A call that returns false may write nothing, so COMMIT would not wait for the standby by itself.
+    PERFORM @extschema@._inbox_await_standby();
     IF sequence_instance_id IS NULL THEN
         PERFORM @extschema@._inbox_check_consumer(message_type);
         PERFORM @extschema@._inbox_warn_of_missing_context(message_type, idempotence_id);
-        -- A message from inbox_put() belongs to whoever has locked its record.
+        -- A READY message, from inbox_put(), already has a committed claim, so the lock of its row decides who has it.
+        -- If the row is gone after the wait, another transaction has processed the message.
         IF (@extschema@._inbox_find_message(message_type, idempotence_id, true)).state = 'READY' THEN
             PERFORM FROM @extschema@.sequenced_message m
             WHERE m.message_type = message_type AND m.idempotence_id = idempotence_id
@@ -96,7 +103,7 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
 
--- Locks the instance, then the claim and the record.
+-- Locks, in this order: the sequence instance, the claim, and the message's row in sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
     message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)
 RETURNS boolean
@@ -106,12 +113,14 @@ DECLARE
     message @extschema@.sequenced_message := opened.message;
 BEGIN
     PERFORM @extschema@._inbox_check_delay('retry_after', retry_after);
-    PERFORM @extschema@._inbox_await_standby();     -- false may write nothing
+    -- A call that returns false may write nothing, so COMMIT would not wait for the standby by itself.
+    PERFORM @extschema@._inbox_await_standby();
     IF message.id IS NULL AND message_id::text = ANY (string_to_array(current_setting('inbox.handed_out', true), ','))
     THEN
         PERFORM @extschema@._inbox_raise_processed_here(message_id::text);
     END IF;
-    -- Another transaction may have claimed a failed message since.
+    -- A message that is already FAILED has no claim, so another transaction may have claimed it since.
+    -- _inbox_claim_stored() then returns false.
     RETURN message.id IS NOT NULL AND @extschema@._inbox_claim_stored(opened.declared, message)
         AND @extschema@._inbox_fail(
             opened.declared, opened.instance, @extschema@._inbox_without_content(message), NULL,

@@ -1,6 +1,9 @@
--- Handing out stored messages, one for each transaction.
+-- inbox_next(), which hands out stored messages, one for each transaction. To hand a message out is to delete its
+-- record, which is its row in sequenced_message, and to mark it as processed in the caller's transaction.
 
--- Decides on the first INCOMING messages and the due retries of an instance. Expects it to be locked.
+-- Brings an instance up to date, so that the messages that may run are READY. Gives up to 100 INCOMING messages their
+-- place in the order, and makes the FAILED messages whose retry is due READY or WAITING. Returns the updated instance.
+-- Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_catch_up(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
@@ -16,7 +19,8 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Hands out the first message of a locked instance that may run. Returns NULL if there is none.
+-- Hands out the first message that may run in an instance. Returns NULL if there is none. Expects the instance to be
+-- locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_first(instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -48,9 +52,9 @@ BEGIN
     RETURN @extschema@._inbox_hand_out(NULL, NULL, message.id, true);
 END $$;
 
--- Hands out a message of this instance, or this message of a plain consumer, without waiting for another transaction.
--- If there is nothing to hand out, the block is rolled back, so that no lock remains while the message of another
--- instance is processed.
+-- Hands out the next message of `instance`, or if that is NULL, the plain consumer's message with the row id `stored`.
+-- Returns NULL instead of waiting for another transaction. If there is nothing to hand out, this raises and catches an
+-- error to release its locks. They would otherwise be held while the caller processes a message of another instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_hand_out(instance bigint, stored bigint)
 RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
@@ -75,8 +79,8 @@ EXCEPTION
         RETURN NULL;
 END $$;
 
--- Hands out a message of any instance or plain consumer. Locks its instance, its claim and its record, and skips locked
--- ones.
+-- Hands out one due message of the given consumers, or of any consumer if `consumers` is NULL. Locks the message's
+-- instance, claim and record, and skips messages for which another transaction holds one of those.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sweep(consumers text[]) RETURNS @extschema@.sequenced_message
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -98,7 +102,8 @@ BEGIN
                 FROM type t WHERE t.name IS NOT NULL)
             SELECT t.name FROM type t);
     END IF;
-    -- The queue with the oldest message comes first, and retries last. A lease only keeps polls away.
+    -- Go through the queues of _inbox_due: first the one with the oldest message, and those of retries last. Messages
+    -- that inbox_poll() has leased are included, because a lease only hides them from other polls.
     FOR candidate IN
         SELECT m.id, m.instance, m.state
         FROM (
@@ -130,8 +135,9 @@ BEGIN
         seen := seen || candidate.instance;
     END LOOP;
 
-    -- There is nothing to process, so the messages whose turn has not come can change to WAITING now, or to dead
-    -- letters.
+    -- No message can run, so locks that remain now are not held during a handler. Repeat the updates that
+    -- _inbox_try_hand_out() has rolled back: INCOMING messages and due retries that cannot run yet become WAITING, or
+    -- dead letters if their sequence rejects them.
     FOR instance IN
         SELECT i.* FROM @extschema@.sequence_instance i WHERE i.id = ANY (undecided) FOR NO KEY UPDATE SKIP LOCKED
     LOOP
@@ -141,8 +147,8 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Without sorting, it reads due messages through an index and stops at the first one. Locks the instance, then the
--- claim and the record.
+-- With enable_sort off, the planner reads the due messages in the order of an index, so the search stops at the first
+-- one that can run. Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_next(instance bigint DEFAULT NULL, consumers text[] DEFAULT NULL)
 RETURNS TABLE (
     message_id bigint, sequence_instance_id bigint, sequence_name text, context_id text, message_type text,
@@ -170,7 +176,8 @@ BEGIN
     END IF;
 
     IF message.id IS NOT NULL THEN
-        -- Tells inbox_fail_message() until the transaction ends, or goes back to an earlier savepoint.
+        -- Note the row id, so that inbox_fail_message() can raise an error if it is called for this message without a
+        -- rollback. The note lasts until the transaction ends, or rolls back to an earlier savepoint.
         PERFORM set_config(
             'inbox.handed_out', concat_ws(',', current_setting('inbox.handed_out', true), message.id), true);
         RETURN QUERY SELECT

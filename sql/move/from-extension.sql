@@ -10,7 +10,7 @@ BEGIN
     PERFORM set_config('search_path', 'pg_catalog, pg_temp', true);
     PERFORM set_config('client_min_messages', 'warning', true);
     ALTER EXTENSION sequential_inbox UPDATE;     -- older versions do not list their objects
-    -- Parameters of the server do not apply any more.
+    -- Without the extension, the server parameters no longer apply, so copy their values into inbox_setting.
     EXECUTE format(
         'UPDATE %1$s.inbox_setting s SET value = coalesce(%1$s._inbox_read_lasting_parameter(s.name), s.value)',
         target);

@@ -1,6 +1,6 @@
--- Superusers, such as the background worker, use the inbox. So it must belong to one, and nobody else can have added
--- code to its tables. This matters for an inbox that comes from inbox.sql, also if an older version has moved it to the
--- extension.
+-- Gives the inbox to the current superuser, and refuses it if somebody has attached code to its tables. Superusers,
+-- such as the background worker, use the extension's inbox, so no other role may be able to make them run its code.
+-- This matters for an inbox that comes from inbox.sql, also if an older version has already moved it to the extension.
 DO $$
 DECLARE
     members  oid[] := ARRAY(
@@ -19,7 +19,8 @@ BEGIN
     END IF;
     PERFORM set_config('inbox_install.taken_from', former::text, true);     -- for owner-after.sql
 
-    -- The functions follow when they are replaced.
+    -- Change the owner of the tables, views and domains. owner-after.sql changes that of the functions, once they are
+    -- replaced.
     FOR owned IN
         SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' ELSE 'TABLE' END AS kind, c.oid::regclass::text AS name
         FROM pg_class c
@@ -52,7 +53,8 @@ BEGIN
         FROM pg_constraint c WHERE ARRAY[c.conrelid, c.confrelid, c.contypid] && members
     ),
     intruder (class, object) AS (
-        -- A part may use our own objects, and functions of PostgreSQL that run no other code: the immutable ones.
+        -- A table, index, type, default or constraint may only use the inbox's own objects, and functions of PostgreSQL
+        -- that run no other code: the immutable ones.
         SELECT p.class, p.object
         FROM part p JOIN pg_depend d ON d.classid = p.class AND d.objid = p.object
         WHERE d.refclassid IN ('pg_class'::regclass, 'pg_type'::regclass, 'pg_proc'::regclass, 'pg_operator'::regclass)

@@ -3,15 +3,17 @@
 --     CREATE EXTENSION sequential_inbox SCHEMA ... VERSION 'unpackaged';
 --     ALTER EXTENSION sequential_inbox UPDATE;
 --
--- The first statement does everything. In between, the background worker would run functions of the role that has
--- installed inbox.sql, as a superuser. The second one sets the version.
+-- The first statement does all the work, and the second only sets the version. If work were left for the second, the
+-- background worker could run between the two, and would call functions of the role that has installed inbox.sql, as a
+-- superuser.
 
 \echo Use "CREATE EXTENSION sequential_inbox VERSION 'unpackaged'" to load this file. \quit
 
 SET LOCAL search_path TO pg_catalog, pg_temp;
 @include sql/install/snapshot.sql
 
--- The former owner could have changed the lists, and an extension can only replace its own members.
+-- Drop the functions that list the inbox's objects, and create them again. The former owner could have changed them,
+-- and an extension's script can only replace its own members.
 DROP FUNCTION IF EXISTS @extschema@._inbox_functions(), @extschema@._inbox_relations(),
     @extschema@._inbox_relation_privileges(), @extschema@._inbox_schema(), @extschema@._inbox_objects(),
     @extschema@._inbox_drop_internals(oid[]);
@@ -19,7 +21,8 @@ DROP FUNCTION IF EXISTS @extschema@._inbox_functions(), @extschema@._inbox_relat
 @include sql/install/foreign.sql
 SELECT @extschema@._inbox_drop_internals(keep => '{}'::oid[]);
 
--- The schema may contain other objects, and DROP EXTENSION must not drop them.
+-- Add only the inbox's own objects to the extension. The schema may contain others, and DROP EXTENSION must not drop
+-- them.
 ALTER EXTENSION sequential_inbox ADD DOMAIN @extschema@._inbox_instance_state;
 ALTER EXTENSION sequential_inbox ADD DOMAIN @extschema@._inbox_message_state;
 DO $$

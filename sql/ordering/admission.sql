@@ -1,5 +1,9 @@
--- The admission of a new message with a context: its locks, its claim, and the decision of its ordering.
--- _inbox_insert_claim() explains the purpose of a claim.
+-- Admitting a new message with a context: taking its locks and its claim, and asking its ordering whether it may run.
+-- The parameter `purpose` is passed on to _inbox_insert_claim(), which explains it.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, and a
+-- message's place is where it stands among them. To lock a line is to lock its sequence instance. With arrival
+-- ordering, a context only needs an instance while it has a line.
 
 -- Claims a message of an arrival stream. Then looks for a line again, because the claim may have waited:
 --
@@ -28,8 +32,9 @@ BEGIN
     END IF;
 END $$;
 
--- Does the same for a message that may replace its own failure. That needs the lock of the line, so this does wait for
--- one that has appeared: the inner block gives the claim back first, and the loop begins again.
+-- Like _inbox_arrival_claim(), for a message that may replace its own stored failure. Replacing it needs the lock of
+-- the line, so this function does wait for a line that has appeared. To avoid a deadlock, it first undoes its claim by
+-- rolling back the inner block, and then starts again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_reclaim(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text, type text, key text,
     purpose text, OUT is_claimed boolean, OUT is_busy boolean)
@@ -74,12 +79,13 @@ BEGIN
     END IF;
     instance := claim.instance;
     message.sequence_instance_id := @extschema@._inbox_storing_instance(type, key);
-    IF instance.id IS NULL THEN     -- nothing is in line
+    IF instance.id IS NULL THEN     -- the context has no stored messages to wait for
         decision := 'process';
         RETURN;
     END IF;
 
-    -- The INCOMING messages get their places first. If they cannot, it becomes one of them.
+    -- The INCOMING messages of the line have arrived earlier, so they get their places first. If that is impossible,
+    -- because another transaction has the lock or there are too many, this message becomes INCOMING, too.
     settled := CASE
         WHEN claim.is_busy THEN NULL
         WHEN message.sequence_instance_id IS NULL THEN @extschema@._inbox_settle_few(declared, instance)
@@ -89,7 +95,7 @@ BEGIN
         decision := 'incoming';
         reason := 'waits for an earlier message of its context';
         RETURN;
-    ELSIF message.sequence_instance_id = instance.id THEN     -- it takes the place of its failure
+    ELSIF message.sequence_instance_id = instance.id THEN     -- A resend takes the place of its own stored failure.
         message.position := (@extschema@._inbox_find_message(type, key, false)).position;
     END IF;
     verdict := @extschema@._inbox_decide(declared, settled, type, key, message.position);
@@ -100,7 +106,8 @@ BEGIN
     reason := verdict.reason;
 END $$;
 
--- Does _inbox_admit() for the other orderings. They decide first, because their claims record whether a message runs.
+-- Does _inbox_admit() for ordering by conditions or position. It decides before it claims, because the claim records
+-- whether the message is processed now or stored.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide_then_claim(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
     INOUT message @extschema@.sequenced_message, purpose text, may_replace boolean, OUT decision text, OUT reason text)
@@ -131,15 +138,17 @@ BEGIN
     reason := verdict.reason;
 END $$;
 
--- Claims a new message and decides on it. _inbox_accept() carries out the results.
+-- Claims a new message, and decides whether it may run. _inbox_accept() carries out the decision.
 --
---     instance       the locked instance of the context. With NULL, this locks it, but for an arrival stream only if
---                    the message may have a record. Afterwards, NULL means that an arrival context has no line
---     message        afterwards also has its place, why it is rejected, and the instance of an earlier failure
---     will_process   whether the caller runs it as soon as it may. Its claim is then marked as processed right away
---     may_replace    whether it may have a record
---     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if it can only get its place later
---     reason         why it cannot run
+--     instance       in: the locked instance of the context, or NULL to have it locked here. For an arrival stream,
+--                    that is only done before the claim if may_replace is true. Out: the instance, or NULL if an
+--                    arrival context has no line
+--     message        is returned with its place, the reason if it is rejected, and in sequence_instance_id the instance
+--                    that stores an earlier failure of it
+--     will_process   whether the caller runs the message now if it may run. Its claim is then marked as processed
+--     may_replace    whether the message may already have a record
+--     decision       that of _inbox_decide(), 'duplicate', or 'incoming' if the message can only get its place later
+--     reason         why the message cannot run
 CREATE OR REPLACE FUNCTION @extschema@._inbox_admit(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, context text,
     INOUT message @extschema@.sequenced_message, will_process boolean, may_replace boolean, OUT decision text,
@@ -162,10 +171,10 @@ END $$;
 
 -- Returns what is known about a duplicate. Raises an error if its position shows that it is a different message.
 --
---     instance   the instance that has received it, or else that of the context
---     stored     the id of its record, if it has one
---     reason     says so if it was first received elsewhere
---     released   whether that instance has a READY message
+--     instance   the instance that has received the original, or else that of the context
+--     stored     the id of the original's record, if it has one
+--     reason     names the original's context, if that was a different one
+--     released   whether `instance` has a READY message
 CREATE OR REPLACE FUNCTION @extschema@._inbox_describe_duplicate(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     OUT instance bigint, OUT stored bigint, OUT reason text, OUT released boolean)

@@ -1,9 +1,11 @@
--- Ordering by arrival. dispatch.sql lists the questions that an ordering answers.
+-- Ordering by arrival. The code that all orderings share calls these functions, mostly through dispatch.sql.
 --
--- The stored messages of a context form a line, and the column position has the place in it. Only a context with a
--- line has an open instance, so a message that need not wait writes nothing but its claim.
+-- The stored messages of a context form a line, and the column position has each message's place in it. A message's row
+-- in sequenced_message is its record. Only a context with a line has an open instance, so a message that need not wait
+-- writes nothing but its claim.
 
--- Finds the first message that holds back others. With on_failure => 'skip', dead letters do not.
+-- Finds the first message of a line that later ones must wait for. With on_failure => 'skip', they do not wait for dead
+-- letters. `line` is the id of the instance.
 --
 --     id           the id of its record
 --     place        its place, or NULL if there is no such message
@@ -12,7 +14,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_first_in_line(
     declared @extschema@.sequence_type, line bigint, OUT id bigint, OUT place bigint, OUT releasable bigint[])
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- After a take, usually all messages wait. One search shows that, because WAITING is last in the state order.
+    -- After a take, usually all remaining messages are WAITING. One index search shows that: WAITING sorts last of all
+    -- states, so if the first row is WAITING, all are.
     SELECT m.id, m.position, CASE m.state WHEN 'WAITING' THEN ARRAY[m.id] END INTO id, place, releasable
     FROM @extschema@.sequenced_message m WHERE m.sequence_instance_id = line ORDER BY m.state, m.position LIMIT 1;
     IF NOT FOUND OR releasable IS NOT NULL THEN
@@ -60,7 +63,8 @@ BEGIN
              WHERE o.sequence_instance_id = line AND o.state = s AND o.position > place ORDER BY 2 LIMIT 1)) AS m) AS n;
 END $$;
 
--- Whether a stored message is one that an operator has retried, and has arrived later than the given arrival.
+-- Whether an operator has retried a stored message, and that message has arrived after another one. `arrival` is the
+-- other message's coalesce(arrival_id, id), which grows in the order of arrival.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_later_retry(stored bigint, arrival bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -69,8 +73,9 @@ BEGIN
         WHERE m.id = stored AND m.forgiven_attempts > 0 AND coalesce(m.arrival_id, m.id) > arrival);
 END $$;
 
--- Moves the dead letters of a line to its end, together with the retried ones that are there already, and sorts them by
--- arrival. None of them is READY afterwards. Expects the instance to be locked, and locks the records.
+-- Moves the dead letters of a line to its end, and sorts them by arrival, together with the messages at the end that an
+-- operator has already retried. None of these is READY afterwards. Expects the instance to be locked, and locks the
+-- records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_dead_letters(line bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -94,9 +99,10 @@ BEGIN
     END LOOP;
 END $$;
 
--- Returns the place for a retried dead letter that has held nothing back. The line has gone on without it, so it goes
--- to the end, but ahead of retried ones that have arrived after it. When that needs room, all dead letters get their
--- places at once, so that the next retries find theirs free. Expects the instance to be locked, and locks records.
+-- Returns the place for a dead letter that an operator retries in a sequence with on_failure => 'skip'. The line has
+-- gone on without it, so it goes to the end, but ahead of other retried dead letters that have arrived after it. If no
+-- place is free there, all dead letters of the line get new places at once, so that retrying the others needs no
+-- further sorting. Expects the instance to be locked, and locks records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rejoin_line(dead @extschema@.sequenced_message) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -105,12 +111,13 @@ DECLARE
     end_of_line bigint := @extschema@._inbox_end_of_line(line);
     around      record := @extschema@._inbox_neighbours(line, dead.position);
 BEGIN
-    IF dead.position IS NULL THEN     -- its instance was closed
+    IF dead.position IS NULL THEN     -- closing its instance has removed its place
         RETURN end_of_line;
     ELSIF NOT @extschema@._inbox_is_later_retry(around.ahead, arrival)
         AND (around.behind IS NULL OR @extschema@._inbox_is_later_retry(around.behind, arrival))
     THEN
-        -- Its old place fits. If that is the first one now, the former head has to wait.
+        -- The dead letter's old place is still right. If that makes it the first in line, the READY message behind it
+        -- has to wait again.
         UPDATE @extschema@.sequenced_message m SET state = 'WAITING', next_attempt_at = NULL
         WHERE m.id = around.behind AND (m.state = 'READY' AND around.ahead IS NULL) IS TRUE;
         RETURN dead.position;
@@ -161,7 +168,8 @@ BEGIN
         AND NOT @extschema@._inbox_stores(instance, 'INCOMING');
 END $$;
 
--- Plans a batch: a context without a line is processed or starts one, and the others are appended to theirs.
+-- Does _inbox_plan_batch() for arrival ordering. If a context has no line, its messages are processed now, or start a
+-- line if they are put. If it has one, they are appended to it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_arrival_plan(
     declared @extschema@.sequence_type, instances bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)

@@ -1,9 +1,13 @@
--- Set-based steps for the common cases in a batch. Each one takes all messages of a context or none. It leaves the
--- others to the code for single messages, and has the same result as that would have.
+-- Set-based steps, which handle the common cases of a batch for many messages at once. Each step handles either all
+-- messages of a context or none. Those that it leaves out go through the code for single messages, and both ways must
+-- have the same result.
 --
 -- A batch is a set of parallel arrays, one for each field of its messages. The parameter ns has the subscripts of the
 -- messages that a step may take: the selected ones. Every lookup is a scalar subquery or has a LIMIT, so that Postgres
 -- cannot turn it into a join that reads a whole table.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, in order. A
+-- plan, from _inbox_plan_batch(), says for each new message whether it is PROCESSED now, or stored as READY or WAITING.
 
 -- Returns the instance of each context, or NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_instances(sequence text, contexts text[]) RETURNS bigint[]
@@ -29,7 +33,9 @@ DECLARE
 BEGIN
     IF needs_all AND array_position(instances, NULL) IS NOT NULL THEN
         PERFORM @extschema@._inbox_create_instances(declared, contexts, instances, ns);
-    ELSIF array_remove(instances, NULL) = '{}' THEN     -- no context has a line; _inbox_claim_all() checks that again
+    -- No arrival context has an instance, so there is nothing to lock. _inbox_claim_all() checks again later that no
+    -- line has appeared.
+    ELSIF array_remove(instances, NULL) = '{}' THEN
         RETURN instances;
     END IF;
     FOREACH subscript IN ARRAY coalesce(spared, '{}') LOOP
@@ -47,8 +53,8 @@ BEGIN
         SELECT u.instance FROM (SELECT l.instance, unnest(l.members) AS n FROM locked l) AS u ORDER BY u.n);
 END $$;
 
--- Does the same for messages that will all be stored, without waiting for a running handler: its instance is NULL. It
--- locks the others.
+-- Like _inbox_lock_batch(), for a batch that only stores its messages. It does not wait for an instance that a running
+-- handler has locked, and returns NULL for the messages of that instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_lock_batch(
     declared @extschema@.sequence_type, contexts text[], ns integer[])
 RETURNS bigint[]
@@ -70,8 +76,9 @@ BEGIN
     RETURN instances;
 END $$;
 
--- Updates each instance once: for the reason, see _inbox_lock_instance(). A line that is not complete is open
--- afterwards. Expects them to be locked.
+-- Writes the effects of a batch to its instances, with one UPDATE for all messages. Even an instance that does not
+-- change is updated, so that a transaction with an older snapshot gets 40001: see _inbox_lock_instance(). An arrival
+-- instance that is not complete is open afterwards. Expects the instances to be locked.
 --
 --     touched    all instances in which the batch has processed or stored a message
 --     passed     an instance once for each message that was processed in it
@@ -100,7 +107,8 @@ BEGIN
 END $$;
 
 -- Claims the selected new messages, all or none. Returns false if another transaction has claimed or stored one of them
--- since the caller looked, or has started a line for it. Expects the gate, and the instances to be locked.
+-- since the caller looked, or has started a line in its context. Expects inbox_claim_ring to be locked against
+-- rotation, and the instances to be locked.
 --
 --     aliases   the other claim names of the messages. It also returns false if one may be known under them
 --     states    for each selected message, its state in the plan
@@ -129,15 +137,16 @@ EXCEPTION
         RETURN false;
 END $$;
 
--- Finds the contexts whose selected messages are a run: the only READY message, and the waiting ones that follow it.
--- With position ordering, they must have the next positions.
+-- Finds the contexts whose selected messages can be handed out together, as a run: they are the context's only READY
+-- message, and the WAITING ones that directly follow it. With position ordering, they must have the next positions.
 --
---     positions    those that the batch gives them, which must be the stored ones. NULL with arrival ordering
---     ns           afterwards only has the messages of those contexts
+--     positions    the positions that the caller has passed, which must equal the stored ones. NULL with arrival
+--                  ordering
+--     ns           is returned with only the messages of those contexts
 --     records      the ids of their records
---     successors   the records that the runs release
---     released     the instance of each of those
---     complete     the lines that the runs leave empty
+--     successors   the ids of the records that become READY once the runs are processed
+--     released     the instance of each successor
+--     complete     the arrival instances whose lines are empty after the runs
 CREATE OR REPLACE FUNCTION @extschema@._inbox_find_runs(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[],
     INOUT ns integer[], OUT records bigint[], OUT successors bigint[], OUT released bigint[], OUT complete bigint[])
@@ -191,8 +200,8 @@ BEGIN
     FROM run r;
 END $$;
 
--- Deletes the records of messages that count as processed when this transaction commits. Expects their instances, or
--- else the records, to be locked.
+-- Deletes the records of stored messages and marks their claims, so that they count as processed when this transaction
+-- commits. Expects their instances to be locked, or for a plain consumer, the records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_records(declared @extschema@.sequence_type, records bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -214,8 +223,9 @@ BEGIN
     END LOOP;
 END $$;
 
--- Hands out stored messages: runs of a context, or READY messages of a plain consumer. Returns the ones that it has
--- taken. Expects the instances to be locked, and locks the records.
+-- Hands out stored messages, which then count as processed: runs of a context, or READY messages of a plain consumer.
+-- Returns the subscripts of the messages that it has handed out. Expects the instances to be locked, and locks the
+-- records.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out_batch(
     declared @extschema@.sequence_type, instances bigint[], types text[], keys text[], positions bigint[], ns integer[])
 RETURNS integer[]
@@ -227,7 +237,8 @@ DECLARE
     instance bigint;
 BEGIN
     IF declared.name IS NULL THEN
-        -- A failed message's record must not be locked before its claim, and one that this waited for may have failed.
+        -- Lock only READY records, because the lock order puts a FAILED message's claim before its record. Skip locked
+        -- ones for the same reason: the message could have become FAILED by the end of the wait.
         SELECT array_agg(n), array_agg(m.id) INTO ns, records
         FROM unnest(ns) AS n
         CROSS JOIN LATERAL (
@@ -256,9 +267,10 @@ BEGIN
     RETURN coalesce(ns, '{}');
 END $$;
 
--- Writes the records of the selected messages, unless their state is PROCESSED. Expects their claims.
+-- Writes the records of the selected messages, unless their state is PROCESSED. Expects the caller to have claimed
+-- them.
 --
---     are_due   whether those that do not wait get a due time
+--     are_due   whether those that are not WAITING get a next_attempt_at, through which polls find them
 CREATE OR REPLACE FUNCTION @extschema@._inbox_insert_records(
     types text[], keys text[], instances bigint[], labels text[], payloads bytea[], message_keys bytea[],
     all_headers jsonb[], ns integer[], states text[], places bigint[], are_due boolean)
@@ -285,7 +297,8 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_accept_batch(
 RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';     -- the READY ones, for sure
+    -- Whether each message that the plan makes READY is sure to be the first of its line. With conditions, it is not.
+    are_heads boolean := declared.ordering IS DISTINCT FROM 'conditions';
     used      record;
 BEGIN
     IF 'PROCESSED' <> ANY (states) THEN

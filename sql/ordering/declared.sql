@@ -1,4 +1,5 @@
--- Reading declarations. A public function reads its declaration once, and passes it on.
+-- Reading declarations, which are the rows of sequence_type. A public function reads its declaration once, and passes
+-- it on to the internal functions as `declared`.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_undeclared(kind text, name text) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -12,8 +13,9 @@ BEGIN
         END;
 END $$;
 
--- Locks the table sequence_instance in ROW EXCLUSIVE mode, which keeps all declarations as they are until the
--- transaction ends. Returns true. On Citus, LOCK TABLE would involve all nodes.
+-- "Locks the declarations": keeps all declarations as they are until the transaction ends. It does so by locking the
+-- table sequence_instance in ROW EXCLUSIVE mode, for which a change of a declaration waits. The lock comes from an
+-- UPDATE of no rows, because on Citus, LOCK TABLE would involve all nodes. Always returns true.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_declarations() RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -21,8 +23,8 @@ BEGIN
     RETURN true;
 END $$;
 
--- Returns NULL if there is no such sequence. Raises 40001 if it was redeclared after this transaction's snapshot.
--- Expects the declarations to be locked.
+-- Returns the declaration of a sequence, or NULL if there is none. Raises 40001 if the sequence was redeclared after
+-- this transaction's snapshot. Expects the declarations to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_declaration(sequence text) RETURNS @extschema@.sequence_type
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -31,7 +33,8 @@ BEGIN
     IF sequence IS NULL THEN
         RETURN NULL;
     ELSIF @extschema@._inbox_keeps_snapshot() THEN
-        -- Only another transaction in xmax can have replaced the row. A lock by each caller would create multixacts.
+        -- Locking the row raises 40001 if it was replaced after the snapshot. That is only possible if its xmax names
+        -- another transaction, so lock it only then: if every caller did, their shared locks would create multixacts.
         PERFORM FROM @extschema@.sequence_type s WHERE s.name = sequence AND s.xmax <> 0 AND s.xmax <> s.xmin FOR SHARE;
     END IF;
     SELECT s.* INTO declared FROM @extschema@.sequence_type s WHERE s.name = sequence;
@@ -60,8 +63,8 @@ BEGIN
     RETURN sequence;
 END $$;
 
--- Refuses a type of another sequence: its message would block a context of this one, and no consumer would get it.
--- Returns whether the type is declared.
+-- Raises an error if a type belongs to another sequence. Its message would block a context of this sequence, and no
+-- consumer's poll would return it. Returns whether the type is declared.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_type(sequence text, type text) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -77,6 +80,7 @@ BEGIN
     RETURN owner IS NOT NULL;
 END $$;
 
--- While a sequence is only recorded, no message waits.
+-- Whether a sequence is in its recording period, until recording_until. During that time the inbox notes which messages
+-- were processed, but no message waits.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_recording(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql AS $$ SELECT coalesce((declared).recording_until > clock_timestamp(), false) $$;

@@ -1,17 +1,21 @@
 -- Dispatches on the ordering. Code that handles a message calls these functions, and they call the implementation in
 -- arrival.sql, conditions.sql or position.sql.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, and a
+-- message's place is where it stands among them. To release a WAITING message is to make it READY.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_has_positions(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (declared).ordering IS NOT DISTINCT FROM 'position' $$;
 
--- Whether a failed message holds others back merely by being stored in their instance. If so, whoever moves it to
--- another instance must release them.
+-- Whether a failed message holds others back merely by being stored in their instance. If so, a caller that deletes the
+-- failure, or moves it to another instance, must release the messages that waited behind it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_uses_lines(declared @extschema@.sequence_type) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$
 SELECT (declared).ordering = 'arrival' OR @extschema@._inbox_conditions_have_line(declared) $$;
 
--- Prepares an instance for a message that will be stored in it, and saves what _inbox_decide() has changed. Expects
--- the instance to be locked.
+-- Prepares an instance for a message that will be stored in it. With arrival ordering, this reopens a closed instance.
+-- With position ordering, it saves the start position that _inbox_decide() may have chosen. Expects the instance to be
+-- locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_open_line(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
@@ -24,10 +28,10 @@ BEGIN
     END;
 END $$;
 
--- Whether a message that has to wait can run once the READY and WAITING messages are processed. An instance that has
--- expired or was closed by an operator normally rejects a message that has to wait. It accepts such a one, because that
--- has arrived in order: its predecessors were only stored instead of handled, as during a pause. Expects the instance
--- to be locked.
+-- Whether a message that has to wait can run once the READY and WAITING messages of its instance are processed. An
+-- instance that has expired or was closed by an operator normally rejects a message that has to wait. But it accepts
+-- one for which this returns true, because that message has arrived in order: its predecessors were only stored instead
+-- of handled, as during a pause. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_follows_stored(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, type text, key text, place bigint)
 RETURNS boolean
@@ -45,11 +49,12 @@ LANGUAGE sql IMMUTABLE RETURN 'the sequence instance has already ended, and the 
 
 -- Decides whether a message may run. Expects the instance to be locked.
 --
---     instance           afterwards has the position at which the context starts, which is not saved yet
---     place              with arrival ordering, NULL becomes the end of the line
+--     instance           is returned with the position at which the context starts, if this message decides that.
+--                        _inbox_open_line() saves it
+--     place              the message's position. With arrival ordering, NULL becomes the end of the line
 --     decision           'process', 'buffered' or 'rejected'
---     reason             why it cannot run
---     rejected_because   the value for that column of its record
+--     reason             why the message cannot run
+--     rejected_because   the value for the column of that name in its record
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decide(
     declared @extschema@.sequence_type, INOUT instance @extschema@.sequence_instance, type text, key text,
     INOUT place bigint, OUT decision text, OUT reason text, OUT rejected_because text)
@@ -137,7 +142,8 @@ SELECT CASE (declared).ordering
     WHEN 'position' THEN @extschema@._inbox_position_releasable(instance)
 END $$;
 
--- Whether an instance is complete. That is cheaper if the caller knows that it stores no message.
+-- Whether an instance is complete, and can be closed. A caller who knows that it stores no message passes false for
+-- has_stored, which saves queries.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_complete(
     declared @extschema@.sequence_type, instance bigint, has_stored boolean DEFAULT true)
 RETURNS boolean
@@ -165,8 +171,8 @@ BEGIN
 END $$;
 
 -- Whether skipping a message of this type can release others. With conditions, the first skipped message of a type
--- satisfies every condition that names it, so a second one releases nothing. Looking for the first among 20 skipped
--- messages is much cheaper than checking all that wait.
+-- satisfies every condition that names the type, so skipping a second one releases nothing. This looks for such an
+-- earlier one among at most 20 skipped messages, which is much cheaper than checking all WAITING messages.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_skip_may_release(
     declared @extschema@.sequence_type, instance bigint, type text)
@@ -201,8 +207,9 @@ BEGIN
     WHERE m.sequence_instance_id = instance AND m.state = 'WAITING';
 END $$;
 
--- Call this whenever a message has passed. Marks the messages that waited for it as READY, or closes the instance if it
--- is complete. Returns whether a message is READY. Expects the instance to be locked.
+-- Call this whenever a message stops holding others back, for example because it was processed or skipped. Marks the
+-- messages that waited for it as READY, or closes the instance if it is complete. Returns whether the instance has a
+-- READY message. Expects the instance to be locked.
 --
 --     processed     the position that was just processed, if any
 --     may_release   false if the caller knows that no message waits for this one
@@ -264,7 +271,8 @@ RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
     now    timestamptz := clock_timestamp();
-    expiry timestamptz := now + declared.retention;     -- for a stream's instance, which has no date yet
+    -- The retain_until of a stream's open instance is infinite, so it needs a real date now.
+    expiry timestamptz := now + declared.retention;
 BEGIN
     PERFORM @extschema@._inbox_reject_waiting(declared, instance, reason);
     IF declared.ordering = 'arrival' THEN     -- failed messages hold nothing back any more
@@ -310,7 +318,8 @@ BEGIN
     WHERE may_store OR p.state = 'PROCESSED';
 END $$;
 
--- Of the instances in which a batch has processed messages, returns those that are complete now.
+-- Of the instances in which a batch has processed messages, returns those that are complete now. An instance of a
+-- stream is never returned.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_completed_by_batch(declared @extschema@.sequence_type, instances bigint[])
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$

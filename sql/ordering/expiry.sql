@@ -1,13 +1,17 @@
 -- Housekeeping of instances and stored messages.
 --
--- Instances are found by their date in a lateral subquery for each sequence, in the order of their index. With a plain
--- join, Postgres may begin with the instances, and read that whole index.
+-- The "date" of an instance is its retain_until, which says when housekeeping looks at it next. The queries find
+-- instances by that date in a lateral subquery for each sequence, in the order of sequence_instance_by_expiry. With a
+-- plain join, Postgres may begin with the instances, and read that whole index.
 -- Access: operator.
 
--- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. The instance of a
--- stream may never be deleted, so its dead letters that hold nothing back expire one by one, too. A position that is
--- skipped before its turn only loses its error texts, because _inbox_advance() needs the record to pass it. Returns the
--- number of changes. Locks only records, and skips locked ones.
+-- Deletes skipped messages and the dead letters of plain consumers after dead_letter_retention. Other dead letters are
+-- deleted with their instance. But the instance of a stream may never be deleted, so this also deletes its dead
+-- letters, provided that no message waits for them.
+--
+-- A message that was skipped before its position was reached is kept, and only loses its error texts: _inbox_advance()
+-- needs the row to move past that position. Returns the number of changes. Locks only rows of sequenced_message, and
+-- skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_remove_leftovers(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -17,7 +21,8 @@ BEGIN
     old := ARRAY(
         SELECT m.id FROM @extschema@.sequenced_message m
         WHERE m.state_changed_at < ended_before
-          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          -- The next two lines repeat the predicate of the index sequenced_message_expiry.
+          AND isfinite(m.state_changed_at)
           AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
           AND (m.sequence_instance_id IS NULL OR (
               SELECT CASE
@@ -54,7 +59,8 @@ LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
 WHERE (i.state = 'CLOSED' OR i.state = 'EXPIRED' AND NOT @extschema@._inbox_is_stream(s.ordering, s.required_types))
     IS TRUE;     -- see sequence_instance_by_expiry
 
--- Of the given instances, returns those that nothing keeps any more. The answer only lasts for those that are locked.
+-- Of the given instances, returns those that can be deleted: their retention is over, and so is that of their claims,
+-- dead letters and skipped messages. Unless an instance is locked, a new message can make the answer wrong at once.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_removable_instances(candidates bigint[], batch_size integer)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -73,11 +79,12 @@ BEGIN
         LIMIT batch_size);
 END $$;
 
--- Moves the date of locked instances that must be kept, so that the next batches do not read them again.
+-- Postpones the date of locked instances that cannot be deleted yet, so that the next batches do not read them again.
 --
--- If only a stored message keeps one, its end is not known. The message may be processed, and then its claim lasts for
--- a retention. Or it expires, and then _inbox_lock_due_instances() finds the instance, whatever its date. The minute
--- lets a run of housekeeping end even if the retention is very short.
+-- If only a stored message keeps an instance, nobody knows for how long, so the date moves by one retention. That is
+-- right if the message is processed, because its claim then lasts for a retention. If the message expires instead,
+-- _inbox_lock_due_instances() finds the instance whatever its date. The date moves by at least a minute, so that a run
+-- of housekeeping ends even if the retention is very short.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_extend_instances(instances bigint[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -109,7 +116,8 @@ BEGIN
     freed := ARRAY(
         SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m
         WHERE m.state_changed_at <= failed_before
-          AND isfinite(m.state_changed_at)     -- with the next line, the predicate of the index
+          -- The next two lines repeat the predicate of the index sequenced_message_expiry.
+          AND isfinite(m.state_changed_at)
           AND (@extschema@._inbox_is_dead(m.state, m.next_attempt_at) OR m.state = 'SKIPPED')
           AND num_nulls(m.sequence_instance_id) = 0);
     freed := @extschema@._inbox_removable_instances(freed, batch_size);
@@ -126,9 +134,10 @@ BEGIN
         LIMIT batch_size - cardinality(freed));
 END $$;
 
--- Streams never end. But their instances can have an end from an older version, or from a declaration with a final
--- type. If a declaration gives a stream an end, its instances get one, too. Returns the number of changes. Locks
--- instances, and skips locked ones.
+-- Corrects the instances that do not fit their declaration. The instances of a stream must not expire, but they can
+-- have a date or be EXPIRED, from an older version or from an earlier declaration with a final type. Those are made
+-- OPEN, with an infinite date. Conversely, if a stream has become a sequence that ends, its instances get a finite
+-- date. Returns the number of changes. Locks instances, and skips locked ones.
 -- Access: any.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_streams(batch_size integer) RETURNS bigint
 LANGUAGE plpgsql AS $$
@@ -141,7 +150,8 @@ BEGIN
     WHERE i.id = ANY (ARRAY(
         SELECT d.id
         FROM @extschema@.sequence_type s
-        -- An expired instance rejects early messages, so it cannot wait for its date, which its claims may have moved.
+        -- An OPEN instance is corrected when its date comes. An EXPIRED one is corrected at once, because it rejects
+        -- messages that arrive early, and its claims may have moved its date far ahead.
         CROSS JOIN (VALUES ('OPEN', now), ('EXPIRED', 'infinity')) AS v (state, until)
         CROSS JOIN LATERAL (
             SELECT o.id FROM @extschema@.sequence_instance o
@@ -178,7 +188,8 @@ DECLARE
 BEGIN
     closed := 0;
     expired := 0;
-    -- An uncommitted claim locks its instance, so this skips the instance.
+    -- A transaction with an uncommitted claim in an instance holds a lock on that instance, so SKIP LOCKED leaves it
+    -- out.
     FOR overdue IN
         SELECT i.id, s.name
         FROM @extschema@.sequence_type s

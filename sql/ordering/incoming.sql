@@ -1,7 +1,11 @@
--- Set-based steps for INCOMING messages: a batch stores them without the lock of their instance, and a poll gives them
--- their places. batch.sql explains the parameters.
+-- Set-based steps for INCOMING messages. A batch stores such messages without the lock of their instance, so it cannot
+-- decide where they stand in the order. A poll later "settles" them: it gives each its place, and makes it READY or
+-- WAITING. batch.sql explains the parameters.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, in order, and
+-- the head is the first READY one. A parameter `line` or `lines` holds ids of instances.
 
--- Whether nothing of a line can run until a backoff has ended.
+-- Whether a line has no READY message, and waits for a retry that is not due yet.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_backing_off(line bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -14,7 +18,8 @@ BEGIN
         FROM @extschema@._inbox_line l WHERE l.id = line) IS TRUE;
 END $$;
 
--- Finds the contexts in which a take would only store the selected new messages, while a poll has work there: a head, a
+-- Finds the contexts for which a batch should store its new messages as INCOMING, without locking the instance. These
+-- are the contexts in which the new messages would have to wait anyway, and in which a poll has work to do: a head, a
 -- due retry or INCOMING messages. A batch must not lock those, because it keeps its locks while the handlers of other
 -- contexts run:
 --
@@ -22,8 +27,8 @@ END $$;
 --     2. A poll skips the context, because it is locked.
 --     3. The batch commits, and the next one locks it again. The retry never runs.
 --
--- The line may move on before the messages are stored. That does no harm: they then get their places as READY. It only
--- keeps the instances from being deleted.
+-- This only takes a key-share lock on the instances, which keeps them from being deleted. A line may therefore move on
+-- before the messages are stored. That does no harm: they then become READY when they are settled.
 --
 --     ns       afterwards only has the messages of the other contexts, or is NULL
 --     behind   the messages of those contexts, or NULL
@@ -37,7 +42,8 @@ BEGIN
         SELECT b.ns FROM @extschema@._inbox_by_instance(instances, ns) AS b
         WHERE (
             SELECT CASE
-                -- Where messages have places, one without a place holds nothing back.
+                -- Leave the context out if a poll has no work there. With arrival or position ordering, a message
+                -- without a place does not count, because it holds nothing back.
                 WHEN NOT l.has_incoming AND CASE declared.ordering
                     WHEN 'conditions' THEN l.head IS NULL AND NOT l.has_retry
                     ELSE declared.ordering = 'arrival' AND l.state <> 'OPEN' OR coalesce(l.last_ready, (
@@ -60,8 +66,8 @@ BEGIN
     END IF;
 END $$;
 
--- Claims the selected new messages and stores them as INCOMING, all or none, as in _inbox_claim_all(). Expects the
--- gate, and the instances to be kept from being deleted.
+-- Claims the selected new messages and stores them as INCOMING, all or none, as in _inbox_claim_all(). Expects
+-- inbox_claim_ring to be locked against rotation, and the instances to be locked against deletion.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_store_incoming(
     declared @extschema@.sequence_type, aliases text[], types text[], keys text[], contexts text[], instances bigint[],
     positions bigint[], labels text[], payloads bytea[], message_keys bytea[], all_headers jsonb[], ns integer[])
@@ -82,8 +88,9 @@ BEGIN
     RETURN true;
 END $$;
 
--- Gives INCOMING messages their places, if the plan for a batch of new messages has them. Returns the subscripts of
--- those. Expects the instances to be locked, and locks the records.
+-- Settles many INCOMING messages at once, by planning them like a batch of new messages. Returns the subscripts of
+-- those that _inbox_plan_batch() could plan, and leaves the others INCOMING. Expects the instances to be locked, and
+-- locks the records.
 --
 --     records   the ids of the first INCOMING records of each instance, in their order
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_batch(
@@ -113,9 +120,9 @@ BEGIN
     RETURN plan.ns;
 END $$;
 
--- Settles up to this many INCOMING messages of these instances, and returns their number. Each instance gets an equal
--- share, so that the backlog of one delays no other, and the first ones get what is left. Locks the instances, and
--- skips locked ones.
+-- Settles up to at_most INCOMING messages of the given instances, and returns their number. Each instance gets an equal
+-- share, so that the backlog of one delays no other. If some do not use up their share, the first instances get the
+-- rest. Locks the instances, and skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_settle(
     declared @extschema@.sequence_type, lines bigint[], at_most integer)
 RETURNS integer
@@ -157,9 +164,10 @@ BEGIN
     RETURN cardinality(records);
 END $$;
 
--- Settles twice as many INCOMING messages as a batch has just stored in lines that are backing off. Otherwise their
--- traffic would stay INCOMING for good, and use up what polls settle. No poll needs those instances, so the batch can
--- keep their locks. It skips locked ones.
+-- Settles INCOMING messages in the lines that only wait for a retry that is not due: up to twice as many as the batch
+-- has just stored there, so that their number shrinks. Otherwise, all new messages of such a context would keep
+-- arriving as INCOMING, and use up the number that each poll may settle. No poll has anything to run in those
+-- instances, so the batch can keep their locks. It skips locked ones.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_backing_off(
     declared @extschema@.sequence_type, instances bigint[], ns integer[])
 RETURNS void

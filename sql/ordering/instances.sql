@@ -1,6 +1,7 @@
--- Sequence instances: finding, locking and reopening them.
+-- Finding, locking and reopening sequence instances. An instance is the row in sequence_instance that holds the state
+-- of one context in one sequence. Its row lock serializes the messages of that context.
 
--- Raises 23503, or 22004 for a NULL.
+-- Raises the error for an instance that does not exist: 23503, or 22004 if the id is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_no_instance(instance bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -11,10 +12,12 @@ BEGIN
         HINT = 'Call inbox_sequence() again and use the id that it returns.';
 END $$;
 
--- Locks an instance until the transaction ends. The UPDATE changes nothing, but a REPEATABLE READ transaction with an
--- older snapshot gets 40001 because of it. A row lock alone would let that transaction decide on old data. Each version
--- of the row slows down the next call, so a local setting spares repeated UPDATEs. Returns NULL if there is no such
--- row.
+-- Locks an instance until the transaction ends, and returns it, or NULL if there is no such row.
+--
+-- It locks with an UPDATE that changes nothing, so that a REPEATABLE READ transaction with an older snapshot gets 40001
+-- when it locks the instance later. After a mere row lock, that transaction would decide on old data. But each UPDATE
+-- leaves a row version that slows down the next call. A local setting therefore remembers the instance that was updated
+-- last, and that one is not updated again.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_instance(instance bigint) RETURNS @extschema@.sequence_instance
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -63,7 +66,8 @@ DECLARE
     first    bigint := @extschema@._inbox_first_position(declared);
     instance @extschema@.sequence_instance;
 BEGIN
-    -- A named conflict key would raise 23505 during REINDEX CONCURRENTLY, because the new index has the key, too.
+    -- ON CONFLICT names no key on purpose. With one, the insert could raise 23505 during REINDEX CONCURRENTLY, because
+    -- the new index enforces the same key.
     INSERT INTO @extschema@.sequence_instance AS i (name, context_id, retain_until, retained_for, next_position)
     VALUES (declared.name, context, expiry, declared.retention, first)
     ON CONFLICT DO NOTHING
@@ -133,10 +137,12 @@ BEGIN
     ON CONFLICT DO NOTHING;
 END $$;
 
--- Locks the instance in which a message is stored, before the caller claims it. If the message is resent with another
--- context, the instances of both are needed. The one with the lower id is locked first, so that two resends cannot
--- deadlock. A missing instance is created before either lock, because its creation locks it, and inbox_sequence() does
--- that first, too. An arrival stream at READ COMMITTED needs no instance for the new context.
+-- Locks the instance in which a message is already stored, if any. Call this before claiming the message.
+--
+-- If the message is resent with another context, the caller needs the instances of both contexts. The one with the
+-- lower id is locked first, so that two resends cannot deadlock. If the new context has no instance, that is created
+-- before either lock: creating an instance locks it, and callers of inbox_sequence() also create it first. An arrival
+-- stream at READ COMMITTED needs no instance for the new context.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_lock_old_instance(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS void
@@ -159,11 +165,13 @@ BEGIN
     END IF;
 END $$;
 
--- Whether an instance has ended before it was complete. It then rejects messages whose predecessors are missing.
+-- Whether an instance was "cut off": it has expired or was closed by an operator, instead of becoming complete. It then
+-- rejects messages whose predecessors are missing.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_was_cut_off(instance @extschema@.sequence_instance) RETURNS boolean
 LANGUAGE sql IMMUTABLE AS $$ SELECT (instance).state = 'EXPIRED' OR (instance).closed_by_operator $$;
 
--- Reopens a locked instance, because one of its messages has to wait. It gets a whole retention for that.
+-- Reopens a locked instance, because one of its messages has to wait. The instance's retention starts again, so that
+-- the message has that long to get its predecessors.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_reopen(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
@@ -172,8 +180,9 @@ DECLARE
     expiry timestamptz;
 BEGIN
     IF instance.state <> 'OPEN' THEN
-        -- A pause can have moved the start of its retention into the future. This does not read _inbox_retention,
-        -- because consumers would lack the grant for it after a plain restore of an older dump.
+        -- inbox_resume() can have moved the start of the retention into the future, so keep the later of the two dates.
+        -- This repeats the calculation of the view _inbox_retention, because consumers would lack the grant for that
+        -- view after a plain restore of an older dump.
         expiry := greatest(@extschema@._inbox_instance_expiry(declared), instance.retain_until
             + (declared.retention - coalesce(instance.retained_for, declared.original_retention, declared.retention)));
         UPDATE @extschema@.sequence_instance i
@@ -185,8 +194,9 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Closes locked instances that are complete. An empty line has no claims to keep, but somebody may have just asked for
--- its id.
+-- Closes locked instances that are complete. They are kept for their retention, because their claims are deleted with
+-- them. An arrival instance has no claims to keep. It still stays for an hour, because a caller may have just got its
+-- id from inbox_sequence().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_close_instances(declared @extschema@.sequence_type, instances bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$

@@ -1,6 +1,11 @@
--- The steps in the life of a message, for all orderings. Every public function is made of them.
+-- The steps in the life of a message, for all orderings. The public functions are built from them.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, and a
+-- message's place is where it stands among them. An INCOMING message was stored without the lock of its instance, and
+-- has no place until it is "settled". To release a WAITING message is to make it READY.
 
--- Releases what waited for a message that has left this instance. The library calls this, too. Locks the instance.
+-- Releases the messages that waited for one that has left this instance, such as a failure that a resend has replaced.
+-- The compiled functions call this, too. Locks the instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_message_has_passed(instance bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -9,8 +14,9 @@ BEGIN
     PERFORM @extschema@._inbox_release_successors(@extschema@._inbox_declaration(locked.name), locked);
 END $$;
 
--- Stores a message as the decision on it says, and returns the id of its record. A rejected message becomes a dead
--- letter and loses its claim. Expects the claim, and unless the decision is 'incoming', the instance to be locked.
+-- Stores a message in the state that its decision calls for, and returns the id of its record. A rejected message
+-- becomes a dead letter and loses its claim. Expects the caller to hold the claim, and to have locked the instance
+-- unless the decision is 'incoming'.
 --
 --     message         has the place that _inbox_decide() has found, and why it was rejected
 --     keeps_content   as in _inbox_store_message()
@@ -35,8 +41,8 @@ BEGIN
     RETURN @extschema@._inbox_store_message(message, payload, keeps_content);
 END $$;
 
--- Carries out the results of _inbox_admit(), and expects its claim and its locks. Returns the id of the message's
--- record, or NULL if it counts as processed.
+-- Carries out the decision of _inbox_admit(), and expects the claim and the locks that it has taken. Returns the id of
+-- the message's record, or NULL if the message runs now and so counts as processed.
 --
 --     will_process   whether the caller runs a message that may run. Otherwise, it is stored as READY
 CREATE OR REPLACE FUNCTION @extschema@._inbox_accept(
@@ -57,7 +63,9 @@ BEGIN
         ignored := @extschema@._inbox_release_successors(declared, instance, message.position);
     ELSE
         stored := @extschema@._inbox_store_decided(declared, instance, message, payload, false, decision, reason);
-        IF will_process AND declared.ordering = 'arrival' THEN     -- it was claimed before it was known to wait
+        -- An arrival stream claims before it decides, so the claim says that the message ran at once. Setting its
+        -- attempts to 0 marks it as the claim of a stored message instead.
+        IF will_process AND declared.ordering = 'arrival' THEN
             PERFORM @extschema@._inbox_remember_attempts(message.message_type, message.idempotence_id, false, 0);
         END IF;
     END IF;
@@ -67,7 +75,7 @@ BEGIN
     RETURN stored;
 END $$;
 
--- Returns the first INCOMING messages of an instance, or with NULL, all.
+-- Returns the row ids of the first at_most INCOMING messages of an instance, or of all if at_most is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_first_incoming(line bigint, at_most integer) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -75,7 +83,9 @@ BEGIN
         LIMIT at_most);
 END $$;
 
--- Gives the first INCOMING messages their places, by default all. Expects the instance to be locked.
+-- Settles the INCOMING messages with the given row ids, or by default all: gives each its place, and makes it READY,
+-- WAITING or a dead letter. The ids must be the instance's first ones, in order. Returns the updated instance. Expects
+-- the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, incoming bigint[] DEFAULT NULL)
 RETURNS @extschema@.sequence_instance
@@ -104,8 +114,9 @@ BEGIN
     RETURN @extschema@._inbox_lock_instance(instance.id);
 END $$;
 
--- Does the same for a call on one message, or returns NULL if there are more than 100. Polls settle such a backlog in
--- parts, so that no call runs into its statement_timeout for ever.
+-- Like _inbox_settle(), for callers that handle a single message. If the instance has more than 100 INCOMING messages,
+-- it settles none, and returns NULL. Polls settle such a backlog in parts. A call that tried it at once could exceed
+-- its statement_timeout, be rolled back, and do the same at every retry.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_settle_few(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
@@ -164,14 +175,16 @@ BEGIN
     IF verdict.decision = 'process' THEN
         PERFORM @extschema@._inbox_mark_ready(ARRAY[instance.id], ARRAY[message.id],
             NOT @extschema@._inbox_stores(instance.id, 'READY'), message.next_attempt_at);
-    ELSIF declared.ordering = 'arrival' THEN     -- if the line was sorted, it may have another head
+    -- _inbox_rejoin_line() may have sorted the line, so that another message is now the first.
+    ELSIF declared.ordering = 'arrival' THEN
         PERFORM @extschema@._inbox_release_successors(declared, verdict.instance);
     END IF;
     RETURN 'requeued';
 END $$;
 
--- Returns due retries of these instances, in order: up to this many in all, but at least one of each. A line can have
--- any number that are not due, so it reads only the first ones and those that have been due the longest.
+-- Returns the row ids of the due retries of these instances, in order: up to at_most in all, but at least one for each
+-- instance that has one. A line can have any number of retries that are not due. To avoid reading them all, this looks
+-- only at the first ones in the line, and at those that have been due the longest.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_due_retries(instances bigint[], at_most integer DEFAULT 100)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -204,10 +217,12 @@ DECLARE
     outcome text;
 BEGIN
     FOREACH retry IN ARRAY retries LOOP
-        -- 1. A has locked the instance, and has listed its retries.
-        -- 2. A resend in another context deletes one, replaces it, or fails again, and commits. Without a line, it
-        --    needs no lock here.
-        -- 3. A must leave that one alone, unless it is still a due retry.
+        -- Read the record again, because it can change although its instance is locked:
+        --
+        --     1. A has locked the instance, and has listed its retries.
+        --     2. B gets a resend of one of them with another context. It deletes or replaces the record, and commits.
+        --        In a sequence without lines (see _inbox_uses_lines()), B needs no lock of A's instance for that.
+        --     3. A must leave that message alone, unless it is still a due retry.
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = retry;
         CONTINUE WHEN (message.state = 'FAILED' AND message.next_attempt_at <= clock_timestamp()) IS NOT TRUE;
         outcome := @extschema@._inbox_requeue(
@@ -216,14 +231,15 @@ BEGIN
             UPDATE @extschema@.sequenced_message m
                 SET next_attempt_at = NULL, rejected = true, rejected_because = outcome
             WHERE m.id = retry;
-            -- It may hold nothing back any more.
+            -- As a dead letter, the message may no longer hold back its successors.
             PERFORM @extschema@._inbox_message_has_passed(message.sequence_instance_id);
         END IF;
     END LOOP;
 END $$;
 
--- Does the same, but leaves out a message that another transaction has in flight. Halving finds that one with few
--- subtransactions: above 64, every snapshot on the server gets slower. Locks the records without waiting.
+-- Like _inbox_requeue_all(), but leaves out the messages that another transaction has locked or claimed. If it meets
+-- one, it tries each half of the list separately. That needs fewer subtransactions than trying each message: above 64
+-- in one transaction, every snapshot on the server gets slower. Locks the records without waiting.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_try_requeue(declared @extschema@.sequence_type, retries bigint[])
 RETURNS void
 LANGUAGE plpgsql AS $$
@@ -232,7 +248,8 @@ DECLARE
     old_timeout text;
 BEGIN
     IF retries <> '{}' THEN
-        -- If a lock timeout ends between the two waits for a row, PostgreSQL reports a cancellation instead.
+        -- Lock the records with NOWAIT instead of relying on lock_timeout. Waiting for a row takes two lock waits, and
+        -- if the timeout fires between them, PostgreSQL reports a cancelled statement instead of lock_not_available.
         PERFORM FROM @extschema@.sequenced_message m WHERE m.id = ANY (retries) FOR UPDATE NOWAIT;
         old_timeout := @extschema@._inbox_set_lock_timeout('10ms');
         PERFORM @extschema@._inbox_requeue_all(declared, retries);
@@ -249,8 +266,9 @@ END $$;
 -- Hands out a stored message: it counts as processed when this transaction commits. Returns its record, or NULL if
 -- there is none. Expects the claim, and the instance to be locked. Locks the record.
 --
---     with_time   as in _inbox_mark_processed(). A plain retry always gets the time, so that a late inbox_fail() cannot
---                 bring it back
+--     with_time   whether a claim in the ring of claim tables records the time of processing. That of a plain
+--                 consumer's retry always does, so that a late inbox_fail() sees that it is processed, and does not
+--                 store it again
 CREATE OR REPLACE FUNCTION @extschema@._inbox_hand_out(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, stored bigint, with_time boolean)
 RETURNS @extschema@.sequenced_message
@@ -274,7 +292,9 @@ BEGIN
     RETURN message;
 END $$;
 
--- The handler has failed after a savepoint that was set too late. An answer of false would lose the message.
+-- Raises the error for a caller who records the failure of a message that its own transaction has marked as processed.
+-- That happens if the savepoint was set after the message was received. Answering false instead would lose the message:
+-- after COMMIT it would count as processed, although its handler has failed.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_processed_here(message text) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -312,7 +332,7 @@ BEGIN
         PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
     END IF;
     IF @extschema@._inbox_uses_lines(declared) AND known.sequence_instance_id <> instance.id THEN
-        -- It has failed in another context before.
+        -- The message was stored in another context before. Release the messages that waited for it there.
         PERFORM @extschema@._inbox_message_has_passed(known.sequence_instance_id);
     END IF;
     IF message.errors IS NOT NULL THEN
@@ -336,11 +356,14 @@ BEGIN
     END IF;
     LOOP
         SELECT m.* INTO message FROM @extschema@.sequenced_message m WHERE m.id = stored;
-        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;     -- it has not moved during the wait
+        -- Stop once the message is in the instance that we have locked. A resend can move it to another during the
+        -- wait.
+        EXIT WHEN message.sequence_instance_id IS NOT DISTINCT FROM instance.id;
         instance := @extschema@._inbox_lock_instance(message.sequence_instance_id);
         declared := @extschema@._inbox_declaration(instance.name);
         instance := coalesce(@extschema@._inbox_settle_few(declared, instance),
             CASE WHEN settles_all THEN @extschema@._inbox_settle(declared, instance) ELSE instance END);
     END LOOP;
-    message.payload := substring(message.payload FOR 0);     -- returning it would read all of it
+    -- Empty the payload, because returning the row would read all of it from TOAST. NULL stays NULL.
+    message.payload := substring(message.payload FOR 0);
 END $$;

@@ -1,4 +1,6 @@
--- Ordering by position. dispatch.sql lists the questions that an ordering answers.
+-- Ordering by position: the messages of a context run as 1, 2, 3 and so on. The code that all orderings share calls
+-- these functions, mostly through dispatch.sql. A parameter `place` is a message's position, and a record is a stored
+-- message's row in sequenced_message.
 
 -- The highest bigint is no position, because next_position must be able to pass each one.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_is_position(place bigint) RETURNS boolean
@@ -20,8 +22,9 @@ BEGIN
     END IF;
 END $$;
 
--- The next two functions own the format of processed_ahead. It has the first position of each range, and then the last
--- one with a minus sign: {3,-5,8,-8} stands for 3, 4, 5 and 8. Older versions stored single positions.
+-- Only the next two functions know the format of sequence_instance.processed_ahead, which lists the positions that were
+-- processed out of order. It has the first position of each range, and then the last one with a minus sign: {3,-5,8,-8}
+-- stands for 3, 4, 5 and 8. Older versions stored single positions, which are still understood.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decode_ranges(processed_ahead bigint[]) RETURNS int8multirange
 LANGUAGE sql IMMUTABLE RETURN (
     SELECT coalesce(
@@ -32,8 +35,9 @@ LANGUAGE sql IMMUTABLE RETURN (
 CREATE OR REPLACE FUNCTION @extschema@._inbox_encode_ranges(positions int8multirange) RETURNS bigint[]
 LANGUAGE sql IMMUTABLE RETURN ARRAY(SELECT unnest(ARRAY[lower(r), 1 - upper(r)]) FROM unnest(positions) AS r);
 
--- With the option startAnywhere, a context starts at the first position that it sees, and while it is recorded, at the
--- highest. The message may still turn out to be a duplicate, so this does not save the start.
+-- Returns the instance with next_position moved to `place`, if the context may start there. With the option
+-- startAnywhere, a context starts at the first position that it sees. During the sequence's recording period, it starts
+-- at the highest. The message may still turn out to be a duplicate, so this does not save the start.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS @extschema@.sequence_instance
@@ -54,7 +58,8 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Expects the instance to be locked.
+-- Saves the start that _inbox_position_start() has chosen, and notes the positions before it as skipped. Expects the
+-- instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_save_start(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
 RETURNS @extschema@.sequence_instance
@@ -98,8 +103,9 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Does _inbox_place_failure() for position ordering. Nobody knows the turn of a message without a position until it is
--- resent, unless an operator has forced it.
+-- Does _inbox_place_failure() for position ordering. A failure without a position is rejected as 'position_unknown',
+-- because nobody knows when it may run until it is resent. The exception is one that an operator has already forced to
+-- run.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_of_failure(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     known @extschema@.sequenced_message, OUT place bigint, OUT rejected_because text)
@@ -126,7 +132,9 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_may_lack_position(declared @extsch
 RETURNS boolean
 LANGUAGE plpgsql AS $$
 BEGIN
-    -- In a stream, no other claim knows its instance. Elsewhere all do, so there are more of them than used positions.
+    -- In a stream, only such claims have an instance, so the caller has already found one. In a sequence that ends, all
+    -- claims have one. There, such a message exists if the instance has more claims of finished messages than used
+    -- positions.
     RETURN @extschema@._inbox_is_stream(declared.ordering, declared.required_types) OR (
         SELECT (SELECT count(*) FROM @extschema@._inbox_retained c WHERE c.instance = i.id)
             - (SELECT count(*) FROM @extschema@.sequenced_message m
@@ -137,9 +145,11 @@ BEGIN
         FROM @extschema@.sequence_instance i WHERE i.id = line);
 END $$;
 
--- Whether a delivery only shares its id with a message that is claimed or stored. Dropping it as a duplicate would
--- leave a gap, and its context would wait for ever. It is so if its position is still free: that of a true redelivery
--- is taken or has passed. This takes no lock, so it reads the record before the instance:
+-- Whether a delivery is a different message that only shares its id with a claimed or stored one. Dropping it as a
+-- duplicate would leave a gap in the positions, and its context would wait for ever. It counts as different if its
+-- position is still free, because the position of a true redelivery is taken or has passed.
+--
+-- This takes no lock, so it must read the record before the instance. In the other order, this could happen:
 --
 --     1. A reads the instance, whose next position is that of the redelivery.
 --     2. B hands out the stored message, which deletes its record and moves the instance on, and commits.
@@ -171,7 +181,8 @@ BEGIN
     ELSIF @extschema@._inbox_claiming_instance(type, key) = here.id THEN
         RETURN NOT @extschema@._inbox_may_lack_position(declared, here.id);
     END IF;
-    -- If it is only known without a context or under a former type, it has run before it had a position here.
+    -- The id is reused if it is claimed under this type. If it is only claimed without a context or under a former
+    -- type, this is the same message, which has run before it had a position here.
     RETURN @extschema@._inbox_is_claimed(declared, type, key);
 END $$;
 
@@ -193,7 +204,7 @@ BEGIN
         'Use ids that are unique for each message type.');
 END $$;
 
--- Raises an error if a duplicate is a different message.
+-- Raises an error if an apparent duplicate is really a different message that reuses the id.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_duplicate(
     declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
 RETURNS void
@@ -204,8 +215,9 @@ BEGIN
     END IF;
 END $$;
 
--- Moves next_position past the position that was just processed, and past all finished positions that follow it. A
--- rejected message finishes none: its position may belong to another one. Expects the instance to be locked.
+-- Moves next_position past the position that was just processed, and past all finished positions that follow it: those
+-- that were processed ahead or skipped, and with on_failure => 'skip', those of dead letters. A rejected message
+-- finishes no position, because its position may belong to another message. Expects the instance to be locked.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_advance(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, processed bigint, has_stored boolean)
 RETURNS @extschema@.sequence_instance
@@ -247,7 +259,7 @@ BEGIN
     RETURN instance;
 END $$;
 
--- Returns the waiting messages whose turn has come.
+-- Returns the row ids of the WAITING messages whose position has been reached.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_releasable(instance @extschema@.sequence_instance)
 RETURNS bigint[]
 LANGUAGE plpgsql AS $$
@@ -257,8 +269,9 @@ BEGIN
         WHERE m.sequence_instance_id = instance.id AND m.state = 'WAITING' AND m.position <= instance.next_position);
 END $$;
 
--- Whether a place is reached once the READY and WAITING messages are processed. Expects an instance that was cut off:
--- there, a message only waits if its own place is reached.
+-- Whether next_position will reach `place` once the READY and WAITING messages are processed. It searches backwards
+-- from `place`, and stops at the first WAITING message. That is only right for an instance that has expired or was
+-- closed by an operator, where a message is WAITING only if its own position will be reached.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_follows_stored(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, place bigint)
 RETURNS boolean
@@ -298,7 +311,8 @@ END $$;
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_waits_for(next_position bigint) RETURNS text[]
 LANGUAGE sql IMMUTABLE RETURN CASE WHEN next_position IS NOT NULL THEN ARRAY['position ' || next_position::text] END;
 
--- Returns the first position that is not missing.
+-- Returns the position at which the gap after next_position ends: the lowest one that is stored or was processed ahead.
+-- Returns NULL if there is none.
 -- Access: operator.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_end_of_gap(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance)
@@ -318,7 +332,8 @@ BEGIN
     RETURN least(stored, lower(@extschema@._inbox_decode_ranges(instance.processed_ahead)));
 END $$;
 
--- Plans a batch: consecutive positions that start at the next one, or behind all stored messages.
+-- Does _inbox_plan_batch() for position ordering. It plans the messages of a context if their positions are
+-- consecutive, and start either at next_position or behind all stored messages.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_position_plan(
     instances bigint[], positions bigint[], ns integer[], will_process boolean, are_incoming boolean)
 RETURNS TABLE (n integer, state text, place bigint)

@@ -1,17 +1,19 @@
 -- The retention of instances.
 --
 -- An instance's retain_until is the start of its retention plus its retained_for. Housekeeping finds instances by that
--- date, but it decides only by _inbox_retention.ends_at, which has the declared retention. The two differ in two cases:
+-- date. But whether one has expired depends only on _inbox_retention.ends_at, which is the same start plus the
+-- retention that is declared today. The two dates differ in two cases:
 --
 --   * The declared retention has changed. To rewrite all instances at once would stop every consumer for minutes, so
 --     housekeeping goes through them in batches.
 --   * A late claim or a stored message keeps an instance beyond its retention. Housekeeping then extends both columns,
 --     or it would read the instance again in every batch.
 --
--- Whoever starts a retention must therefore write both columns.
+-- Code that starts the retention of an instance must therefore write both retain_until and retained_for.
 -- Access: operator.
 
--- To subtract a month and add it again can give another day, so an unchanged retention takes the date as it is.
+-- When the retention of each instance starts and ends. If the declared retention has not changed, the end is
+-- retain_until itself, because subtracting a month and adding it again can give another day.
 CREATE OR REPLACE VIEW @extschema@._inbox_retention AS
 SELECT i.id AS instance, t.start AT TIME ZONE 'UTC' AS starts_at,
     CASE WHEN r.retained_for <> s.retention THEN (t.start + s.retention) AT TIME ZONE 'UTC' ELSE i.retain_until END
@@ -21,8 +23,8 @@ LEFT JOIN @extschema@.sequence_type s ON s.name = i.name
 CROSS JOIN LATERAL (SELECT coalesce(i.retained_for, s.original_retention, s.retention) AS retained_for) AS r
 CROSS JOIN LATERAL (SELECT i.retain_until AT TIME ZONE 'UTC' - r.retained_for AS start) AS t;
 
--- Gives an instance the date that follows from the declared retention. Locks it, and returns false if another
--- transaction holds it.
+-- Sets an instance's retain_until to the date that follows from the declared retention. Locks the instance, and returns
+-- false if another transaction has locked it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retention(declared @extschema@.sequence_type, instance bigint)
 RETURNS boolean
 LANGUAGE plpgsql AS $$
@@ -37,9 +39,9 @@ BEGIN
     RETURN FOUND;
 END $$;
 
--- Does that for one batch of a sequence's instances, and notes where to go on: at the next batch, or at the first
--- instance that was locked. Returns whether another call can get further. Expects the declarations to be locked, and
--- locks the instances and then the cursor.
+-- Calls _inbox_apply_retention() for one batch of a sequence's instances. Notes in _inbox_retention_cursor where to
+-- continue: at the next batch, or at the first instance that another transaction had locked. Returns whether another
+-- call can get further. Expects the declarations to be locked, and locks the instances and then the cursor's row.
 --
 --     first   the context at which to begin
 CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retention_from(
@@ -71,8 +73,8 @@ BEGIN
     RETURN coalesce(next <> first, false);
 END $$;
 
--- Goes on with each sequence whose retention has changed. Returns whether one has more to do. Expects the declarations
--- to be locked.
+-- Updates the next batch of instances of each sequence whose retention has changed. Returns whether a sequence has more
+-- to do. Expects the caller to have called _inbox_lock_declarations().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_apply_retentions(batch_size integer) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE

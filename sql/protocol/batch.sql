@@ -1,5 +1,9 @@
--- inbox_take_batch() and inbox_put_batch(). Set-based steps in ordering/batch.sql handle the common cases, and the
--- remaining messages go through the single-message functions. That file also explains the parameters.
+-- inbox_take_batch() and inbox_put_batch(). A batch is a set of parallel arrays, with one element for each message.
+-- "Set-based steps" in ordering/batch.sql handle the common cases for many messages at once. Each remaining message
+-- gets a "single call" of _inbox_deliver(), as in inbox_take(). ordering/batch.sql also explains the parameters.
+--
+-- A stored message is one that has a record, that is, a row in sequenced_message. An INCOMING message is stored without
+-- the lock of its instance, and gets its place in the order later.
 
 -- Checks that an array has one element for each id, unless it is NULL.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_parallel(argument text, given anyarray, size integer)
@@ -36,7 +40,7 @@ BEGIN
     RETURN size;
 END $$;
 
--- Finds the valid messages of a batch. Of several with one key, only the first counts.
+-- Finds the valid messages of a batch. If several have the same deduplication key, only the first is returned.
 --
 --     valid      the subscripts of the valid messages
 --     ordinary   the valid messages that a set-based step can handle: no part is above 1 MiB, and the key occurs once.
@@ -156,7 +160,8 @@ BEGIN
 END $$;
 
 -- Locks the instances that a batch needs. At READ COMMITTED, a take leaves a context unlocked if the batch has only
--- duplicates for it, or new messages that can be stored as INCOMING.
+-- duplicates for it, or new messages that can be stored as INCOMING. The batch keeps its locks while its handlers run,
+-- so locking such a context would keep the workers from its stored messages.
 --
 --     unknown, duplicates   as in _inbox_classify_batch()
 --     fresh                 the new messages. Returned without those that have moved to `behind`
@@ -187,7 +192,8 @@ BEGIN
         declared, contexts, lines, unknown, spared => CASE WHEN may_spare THEN behind || duplicates END);
 END $$;
 
--- Reports one decision for all messages with the subscripts `ns`, and returns `results` with false for each of them.
+-- Counts one decision in inbox_stat for all messages with the subscripts `ns`. Returns `results` with false for each of
+-- them, which tells the caller not to run their handlers.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_decline_all(
     declared @extschema@.sequence_type, types text[], ns integer[], decision text, results boolean[])
 RETURNS boolean[]
@@ -229,7 +235,8 @@ BEGIN
         declared, aliases, types, keys, contexts, positions, payloads, message_keys, headers);
     kinds := @extschema@._inbox_classify_batch(
         declared, types, keys, contexts, checked.valid, checked.ordinary, intent);
-    IF payloads IS NULL AND intent <> 'receive' THEN     -- the single call reports the missing payload
+    -- Leave new messages without payloads to single calls, which raise the error about the missing payload.
+    IF payloads IS NULL AND intent <> 'receive' THEN
         kinds.fresh := NULL;
     END IF;
     IF declared.name IS NOT NULL THEN
@@ -284,7 +291,8 @@ BEGIN
     END IF;
 END $$;
 
--- Returns the subscripts of the messages without a result, in the lock order that all batches share. If an id occurs in
+-- Returns the subscripts of the messages that have no result yet, and so need single calls. They are sorted by context,
+-- or by id if they have none, so that all batches lock in the same order and cannot deadlock. But if an id occurs in
 -- two contexts, the outcome depends on which comes first, so the caller's order is kept.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_rest_of_batch(
     results boolean[], types text[], keys text[], contexts text[])
@@ -331,7 +339,9 @@ BEGIN
     ELSIF payloads IS NULL AND intent = 'put' THEN
         PERFORM @extschema@._inbox_raise_no_payload();
     END IF;
-    -- Claim names depend only on whether a message has a context, so the sequence's name stands in for one.
+    -- Collect the other names under which these messages may already be claimed, such as those of earlier declarations.
+    -- The names depend on whether a message has a context, but not on which. So the sequence's name is passed as the
+    -- context: it is NULL exactly for a plain consumer.
     aliases := ARRAY(
         SELECT DISTINCT unnest(
             (@extschema@._inbox_claim_names(declared, consumer, NULL, declared.name, l.label))[2:])

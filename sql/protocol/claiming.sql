@@ -1,9 +1,14 @@
--- The second step of the general path: claiming a new message, or a stored one. All functions expect the declarations
--- to be locked. delivery.sql explains their common parameters. As in the claim store, a message without a context is
--- claimed like that of a plain consumer, with NULL for its declaration.
+-- The second step of the general path (general.sql), after screening.sql has validated the message: claiming a new
+-- message, or a stored one. All functions expect the caller to have called _inbox_lock_declarations(). delivery.sql
+-- explains their common parameters. A message without a context is claimed like that of a plain consumer, so NULL is
+-- passed as its declaration, even if its consumer is a sequence.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, in the order
+-- in which they will run, and the head is the first READY one.
 
--- Raises 40001 if a message was stored under one of these names after this transaction's snapshot. Only the unique
--- index can see such a record. A stream's probe is always rolled back, so it can use the nonexistent instance -1.
+-- Raises 40001 if a message was stored under one of these claim names after this transaction's snapshot. Only the
+-- unique index can see such a record, so this inserts a trial row. For the name of a stream, that row needs an instance
+-- id. It gets the nonexistent id -1, which is safe because the insert is always rolled back.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_probe_names(claim_names text[], key text) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -43,7 +48,8 @@ BEGIN
     IF is_new THEN
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, key, true);
         is_new := copy.stored IS NULL OR copy.yields AND is_acceptable;
-        -- A dead letter whose context was invalid is stored as a plain message, so no later step would replace it.
+        -- The dead letter is stored under another name: its context was invalid, so it was kept like a plain consumer's
+        -- message. Later steps only replace a record under the first name, so delete this one here.
         IF is_new AND copy.yields AND copy.claim_name <> claim_names[1] THEN
             DELETE FROM @extschema@.sequenced_message m
             WHERE m.id = copy.stored AND @extschema@._inbox_is_dead(m.state, m.next_attempt_at);
@@ -92,8 +98,9 @@ BEGIN
     RETURN 'process';
 END $$;
 
--- Aborts a delivery whose message has just failed in another transaction. Replacing that failure needs the lock of the
--- context, and waiting for it could deadlock: we hold the claim, which the lock's holder may be waiting for.
+-- Aborts a delivery because another transaction has just stored a failure of the same message. To replace that failure,
+-- we would need the lock of the context's instance. Waiting for it could deadlock: we hold the claim, and the holder of
+-- that lock may be waiting for the claim.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_raise_failed_meanwhile() RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
@@ -139,12 +146,15 @@ BEGIN
     IF verdict.decision = 'duplicate' OR NOT @extschema@._inbox_confirm_claim(
         declared, declared.name, claim_names, message.idempotence_id, verdict.decision <> 'rejected')
     THEN
-        -- Two cases skip the check for a reused id: a failure, whose caller screens the message again, and a rejected
-        -- resend, which is dropped because its dead letter already exists.
+        -- Raise an error if the duplicate is really a different message that reuses an id, except in two cases. For a
+        -- failure, _inbox_fail_delivery() checks that itself, by screening again. A rejected resend is simply dropped,
+        -- because its dead letter already exists.
         IF intent <> 'fail' AND verdict.decision <> 'rejected' THEN
             PERFORM @extschema@._inbox_check_duplicate(declared, context, message);
         END IF;
-        IF intent <> 'take' THEN     -- a put or failure has opened the line, which may be empty
+        -- A put or a failure has opened the instance to store the message. Nothing was stored, so close it again if it
+        -- is complete.
+        IF intent <> 'take' THEN
             PERFORM @extschema@._inbox_release_successors(declared, @extschema@._inbox_lock_instance(instance.id));
         END IF;
         RETURN 'duplicate';
@@ -188,8 +198,9 @@ BEGIN
         END IF;
         instance := @extschema@._inbox_open_line(declared, lock.instance);
         IF @extschema@._inbox_was_cut_off(instance) THEN
-            -- Requeue due retries first, since no poll does so during a pause. Otherwise, the message would be rejected
-            -- because of a retry that could have run.
+            -- The instance has expired or was closed by an operator, so it accepts the message only if its predecessors
+            -- are processed, or stored and able to run. Requeue the due retries first, since no poll does so during a
+            -- pause. Otherwise, the message would be rejected because of a retry that could have run.
             PERFORM @extschema@._inbox_try_requeue(declared, @extschema@._inbox_due_retries(ARRAY[instance.id]));
             instance := @extschema@._inbox_lock_instance(instance.id);
         END IF;
@@ -217,8 +228,9 @@ BEGIN
         may_replace => @extschema@._inbox_is_stored(message.message_type, message.idempotence_id));
 END $$;
 
--- Claims a stored message if it belongs to this context, is due, and is the head of its line. Locks its instance, or
--- its record if it has no instance. The results after is_claimed come from _inbox_open_message().
+-- Claims a stored message if it belongs to this context, is due, and is the head of its line. `stored` is its row id.
+-- Locks its instance, or its record if it has no instance. The other results are the message's declaration, instance
+-- and record, as _inbox_open_message() returns them.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_claim_in_turn(
     stored bigint, context text, OUT is_claimed boolean, OUT declared @extschema@.sequence_type,
     OUT instance @extschema@.sequence_instance, OUT message @extschema@.sequenced_message)
@@ -237,8 +249,8 @@ BEGIN
     THEN
         RETURN;
     ELSIF instance.id IS NOT NULL THEN
-        -- Requeue due retries, which may be ahead of this message. Wait for another transaction only if the sole retry
-        -- is this message itself.
+        -- Requeue the due retries, because they may be ahead of this message. Retries that another transaction has
+        -- locked are skipped, unless the only due retry is this very message: then wait for that transaction.
         retries := @extschema@._inbox_due_retries(ARRAY[instance.id]);
         IF retries = ARRAY[stored] THEN
             PERFORM @extschema@._inbox_requeue_all(declared, retries);

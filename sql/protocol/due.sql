@@ -1,5 +1,10 @@
--- Finds and locks the messages that a poll can return. All functions expect the declarations to be locked, and skip
--- what another transaction has locked, so they never find a message whose handler is running.
+-- Finds and locks the messages that inbox_poll() can return. All functions expect the caller to have called
+-- _inbox_lock_declarations(). They skip what another transaction has locked, so they never return a message whose
+-- handler is running.
+--
+-- A record is a stored message's row in sequenced_message. The line of a context is its stored messages, in the order
+-- in which they will run, and the head is the first READY one. A plain message has no context. The queues are those of
+-- the view _inbox_due, in ordering/lines.sql.
 
 -- Finds the messages that have been due the longest: plain ones, and the heads and retries of lines.
 --
@@ -125,7 +130,8 @@ BEGIN
         IF locked.retries IS NOT NULL THEN
             requeued := @extschema@._inbox_due_retries(locked.lines, requeues_left);
             PERFORM @extschema@._inbox_try_requeue(declared, requeued);
-            -- Requeued messages have new due times, which can be before `since` if the clock was set back.
+            -- A requeued message has a new due time, which can be before `since` if the clock was set back. Move
+            -- `since` back in that case, or the next search would miss the message.
             SELECT least(since, min((SELECT m.next_attempt_at FROM @extschema@.sequenced_message m WHERE m.id = r.id)))
             INTO since FROM unnest(requeued) AS r (id);
             tried := tried || locked.retries;

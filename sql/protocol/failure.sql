@@ -1,4 +1,5 @@
--- inbox_record_failure() and inbox_postpone(): retries with backoff, and dead letters.
+-- inbox_record_failure() and inbox_postpone(): retries with backoff, and dead letters. delivery.sql explains the common
+-- parameters. A record is a stored message's row in sequenced_message.
 
 CREATE OR REPLACE FUNCTION @extschema@._inbox_check_retry_policy(max_attempts integer, backoff interval) RETURNS void
 LANGUAGE plpgsql AS $$
@@ -25,11 +26,14 @@ END;
 --     message         has the text of the failure as its last_error
 --     keeps_content   as in _inbox_store_message()
 --
---     cause            uses an attempt                                         next attempt
---     'failure'        yes                                                     after the backoff
---     'crash'          yes, and the message stays alone                        after the backoff
---     'conflict'       from the sixth in a row: it is not the message's fault  until then, within 100 ms
---     'postponement'   no                                                      after the backoff, without jitter
+--     cause            uses an attempt                    next attempt
+--     'failure'        yes                                after the backoff
+--     'crash'          yes                                after the backoff, and alone in its poll
+--     'conflict'       only from the sixth in a row on    within 100 ms, and from the sixth on after the backoff
+--     'postponement'   no                                 after the backoff, without jitter
+--
+-- A conflict is a deadlock, a serialization failure or a lock timeout. The first five use no attempt, because they are
+-- usually not the message's fault.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_claimed(
     declared @extschema@.sequence_type, instance @extschema@.sequence_instance, message @extschema@.sequenced_message,
     payload bytea, keeps_content boolean, cause text, max_attempts integer, backoff interval)
@@ -55,9 +59,10 @@ BEGIN
     RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
--- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in that context.
--- Otherwise it becomes a plain message, which holds nothing back, if need be with a substitute id. The last two
--- parameters are results of _inbox_screen(). Locks the instance, then the claim and the record.
+-- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in the order of that
+-- context. Otherwise it is stored without a context, so that no other message waits for it, and if need be under a
+-- substitute id. The last two parameters are results of _inbox_screen(). Locks the instance, then the claim and the
+-- record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[], finding text, problem text)
@@ -107,7 +112,8 @@ DECLARE
 BEGIN
     IF NOT turn.is_claimed THEN
         RETURN 'ignored';
-    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN     -- only the lease ends
+    -- Postponing a READY message by zero only ends its lease, so that the next poll returns it.
+    ELSIF cause = 'postponement' AND backoff = '0' AND known.state = 'READY' THEN
         PERFORM @extschema@._inbox_end_lease(known.sequence_instance_id, stored);
         RETURN 'retry';
     ELSIF @extschema@._inbox_has_payload(known.payload, known.is_tombstone) THEN
@@ -120,9 +126,10 @@ BEGIN
         turn.declared, turn.instance, failure, payload, true, cause, max_attempts, backoff);
 END $$;
 
--- Records a failure or postponement. Follows the general path of inbox_take(), with its locks, so only a message that
--- could run now can fail; one that has to wait is merely stored. Returns the result of inbox_record_failure().
--- delivery.sql and _inbox_fail_claimed() explain the parameters. Expects the declarations to be locked.
+-- Records a failure or postponement, and returns the result of inbox_record_failure(). It takes the same steps and
+-- locks as the general path of inbox_take(), so only a message that could run now can fail. A message that has to wait
+-- for a predecessor is merely stored, and the result is 'ignored'. delivery.sql and _inbox_fail_claimed() explain the
+-- parameters. Expects the caller to have called _inbox_lock_declarations().
 CREATE OR REPLACE FUNCTION @extschema@._inbox_fail_delivery(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, cause text, max_attempts integer, backoff interval)
@@ -154,7 +161,8 @@ BEGIN
         RETURN @extschema@._inbox_keep_invalid(
             declared, consumer, context, message, payload, claim_names, screened.finding, screened.problem);
     END IF;
-    -- If inbox_take() was not rolled back, 'ignored' could lose the message.
+    -- If the caller has not rolled back its inbox_take(), the message looks like a duplicate of that take. Answering
+    -- 'ignored' would lose it: after COMMIT it would count as processed, although its handler has failed.
     IF @extschema@._inbox_is_guarded()
         AND (@extschema@._inbox_stored_copy(consumer, claim_names, key, true)).stored IS NULL
     THEN

@@ -1,8 +1,9 @@
 -- The general path of inbox_take() and inbox_put(). It has all the rules, and decides every delivery correctly by
--- itself. delivery.sql explains the parameters.
+-- itself. It runs whenever the fast path in ordinary.sql does not apply. delivery.sql explains the parameters.
 
--- Returns 'handed_out' if a take may run a stored message, and otherwise a decision of _inbox_admit_delivery(). Expects
--- the declarations to be locked. Locks the instance, the claim and the record.
+-- Returns 'handed_out' if a take may run a stored message, and otherwise a decision of _inbox_admit_delivery():
+-- 'process', 'buffered', 'rejected' or 'duplicate'. Expects the caller to have called _inbox_lock_declarations(). Locks
+-- the instance, the claim, and the message's row in sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_general_path(
     intent text, declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea)
@@ -26,7 +27,8 @@ BEGIN
         THEN
             RETURN 'handed_out';
         END IF;
-    ELSIF screened.finding = 'stored' AND is_paused THEN     -- end the lease, or it would expire in the pause
+    -- The message cannot run during the pause. End its lease, which would otherwise expire and look like a crash.
+    ELSIF screened.finding = 'stored' AND is_paused THEN
         turn := @extschema@._inbox_open_message(screened.stored, settles_all => false);
         PERFORM @extschema@._inbox_end_lease((turn.instance).id, screened.stored);
     END IF;

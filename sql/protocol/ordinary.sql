@@ -1,16 +1,19 @@
--- The ordinary path of inbox_take() and inbox_put(): a new, valid message, or the head of a line. It has no rules of
--- its own. If a precondition fails, it returns 'undecided' and the general path does everything; the tests also run
--- with _inbox_ordinary_path() doing only that.
+-- The ordinary path is the fast path of inbox_take() and inbox_put(). It handles a new, valid message, and a stored
+-- message that is next in its context. It has no rules of its own. If a precondition fails, it returns 'undecided', and
+-- the general path (general.sql) does everything. To prove that, the tests also run with an _inbox_ordinary_path() that
+-- always returns 'undecided'.
 --
--- extension/src/api/take.rs has the same preconditions, and a few more because it cannot call the SQL claim store. The
--- Rust code can also undo a claim without a trace, whereas other transactions still wait for a claim that SQL has
--- deleted. After trying the claim, this path therefore never starts over, but goes on with the general path's
--- admission.
+-- extension/src/api/take.rs is the same shortcut in Rust. It has a few more preconditions, because it cannot call the
+-- functions of claims/store.sql. It can also undo a claim without a trace, and start over in SQL. This file cannot:
+-- other transactions still wait for a claim that SQL has inserted and deleted. Once it has tried the claim, it
+-- therefore never returns 'undecided', but continues with the general path's functions in claiming.sql.
 --
--- All functions expect the declarations to be locked. delivery.sql explains their parameters.
+-- All functions expect the caller to have called _inbox_lock_declarations(). delivery.sql explains their parameters. A
+-- record is a stored message's row in sequenced_message, and the line of a context is its stored messages, in order.
 
--- Takes a message as a poll usually returns it: the head of a line without retries. Returns false in all other cases.
--- The library calls this, too. Locks the instance.
+-- Takes a stored message in the usual case after a poll: it is the first READY message of its context, and no failed
+-- message there awaits a retry. Returns false in all other cases. The compiled inbox_take() calls this, too. Locks the
+-- instance.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_take_head(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS boolean
@@ -60,7 +63,8 @@ BEGIN
     ELSIF intent = 'take' THEN
         IF NOT @extschema@._inbox_insert_claim(NULL, name, key, NULL, 'processed') THEN
             RETURN 'duplicate';
-        ELSIF NOT @extschema@._inbox_is_stored(name, key) THEN     -- see _inbox_confirm_claim()
+        -- Another transaction may have stored a failure while we waited for the claim: see _inbox_confirm_claim().
+        ELSIF NOT @extschema@._inbox_is_stored(name, key) THEN
             RETURN 'process';
         END IF;
         PERFORM @extschema@._inbox_forget_claim(NULL, name, key);
@@ -128,8 +132,9 @@ BEGIN
         @extschema@._inbox_current_claim_names(is_untyped, context, type), may_replace => false);
 END $$;
 
--- The ordinary path of a message with a context. If a new message is put, has to wait or has release conditions, only
--- the screening is skipped, which would find nothing. Locks the instance, the claim and the record.
+-- The ordinary path of a message with a context. If a new message is put, has to wait or has release conditions, this
+-- calls the general path's _inbox_admit_delivery(). It then only saves the checks of _inbox_screen(), which would find
+-- nothing. Locks the instance, the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message, payload bytea)
 RETURNS text
@@ -152,7 +157,9 @@ BEGIN
             END) AS has_former_name,
         (SELECT (m.position <> message.position) IS TRUE FROM @extschema@.sequenced_message m
          WHERE m.message_type = type AND m.idempotence_id = key ORDER BY m.sequence_instance_id IS NULL LIMIT 1)
-            AS is_stored_elsewhere,     -- at another position. NULL if it has no record
+            -- This is true if the message is stored with another position, false if it is stored otherwise, and NULL if
+            -- it is not stored.
+            AS is_stored_elsewhere,
         l.id AS instance, l.next_position, l.state IS NOT DISTINCT FROM 'OPEN' AS is_open,
         l.is_empty IS NOT FALSE AS is_empty
     INTO facts
@@ -177,7 +184,8 @@ BEGIN
             RETURN @extschema@._inbox_ordinary_arrival(declared, context, message, payload, is_untyped);
         END IF;
     ELSIF message.position < facts.next_position OR @extschema@._inbox_is_claimed(declared, type, key) THEN
-        -- With positions, an apparent duplicate may be a different message with the same id.
+        -- With positions, an apparent duplicate may be a different message with the same id. The general path checks
+        -- that.
         RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
     ELSIF intent = 'take' AND message.position = facts.next_position AND facts.is_empty
         AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)

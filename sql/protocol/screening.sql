@@ -1,5 +1,6 @@
--- The first step of the general path: what is known about a delivery, and whether it is valid. It locks no instance.
--- All functions expect the declarations to be locked. delivery.sql explains their common parameters.
+-- Screening is the first step of the general path (general.sql). It looks up what is known about a delivery, and checks
+-- whether it is valid. It locks no instance. All functions expect the caller to have called _inbox_lock_declarations().
+-- delivery.sql explains their common parameters. A record is a stored message's row in sequenced_message.
 
 -- Finds the record that a consumer already has of a message.
 --
@@ -41,7 +42,8 @@ BEGIN
         AND NOT @extschema@._inbox_is_substitute_id(key)) IS TRUE;
 END $$;
 
--- Notes in the errors of a dead letter that a resend with another payload was dropped. Locks the record if it can.
+-- Notes in the errors of a dead letter that a resend with another payload was dropped. Locks the record, and writes no
+-- note if another transaction has locked it.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_note_resend(stored bigint, new_payload bytea) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -57,8 +59,9 @@ BEGIN
         FOR UPDATE SKIP LOCKED);
 END $$;
 
--- Without a context, a message of a sequence with types is claimed by its id alone, so two types must not share an id.
--- Binds the id of such a message to its type, and returns false if another type has it. Takes the gate and claims.
+-- Without a context, a message of a sequence with types is claimed by its id alone. A message of another type with the
+-- same id would then be dropped as a duplicate. To detect that, this ties the id to the message's type, and returns
+-- false if it is already tied to another type. Locks inbox_claim_ring against rotation, and inserts claims.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_bind_id(
     declared @extschema@.sequence_type, context text, label text, key text)
 RETURNS boolean
@@ -74,8 +77,8 @@ BEGIN
 END $$;
 
 -- Returns true if a message is known to be a duplicate before it is claimed. After false, the claim can still reveal a
--- duplicate. Raises an error for a new message without a payload. Takes the gate, and also claims if there is no
--- payload.
+-- duplicate. Raises an error for a new message without a payload. Locks inbox_claim_ring against rotation. If there is
+-- no payload, it also takes claims, to find out for certain whether the message is new.
 --
 --     is_declared   whether the sequence declares the message's type. True without a context
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
@@ -153,8 +156,9 @@ BEGIN
     END IF;
 END $$;
 
--- Looks a delivery up, and validates it. A wrong configuration always raises an error. So does an invalid message,
--- unless it is already known or the intent is 'fail'. Takes the gate.
+-- Looks a delivery up, and validates it. A wrong configuration, such as an undeclared sequence, always raises an error.
+-- An invalid message raises one too, unless it is already known, or the intent is 'fail': the caller then stores it as
+-- a dead letter. Locks inbox_claim_ring against rotation.
 --
 --     finding   'new'            the message can be admitted. Its claim may still show that it is a duplicate
 --               'duplicate'      it has a claim, and no record
@@ -178,7 +182,8 @@ DECLARE
 BEGIN
     IF is_bound THEN     -- otherwise, any record with this id belongs to a message of another type
         copy := @extschema@._inbox_stored_copy(consumer, claim_names, message.idempotence_id, has_payload);
-        -- Without a payload, the caller can only mean the stored message.
+        -- Check whether this is a different message that reuses the id of the stored one. A delivery without a payload
+        -- is not checked, because its caller can only mean the stored message.
         reuses_id := copy.stored IS NOT NULL AND NOT copy.yields AND has_payload AND copy.claim_name = claim_names[1]
             AND @extschema@._inbox_reuses_id(declared, context, message);
         stored := CASE WHEN NOT reuses_id THEN copy.stored END;

@@ -1,9 +1,10 @@
 -- Any message whose lease has expired is a suspect: it may have crashed its consumer, so it is delivered alone. If that
 -- second lease expires too, the message counts as failed.
 --
--- A process starts nothing else while it runs a suspect, so suspects take turns with the other due messages. The first
--- one comes at once. Each later one yields: polls return the others until none is left, but at most for as long as the
--- previous suspect has held them up. Thus neither side starves, however slow the handlers or long the backlog.
+-- A client starts nothing else in its process while it runs a suspect, so polls alternate between suspects and the
+-- other due messages. The first suspect is returned at once. Each later one yields: polls return the other messages
+-- until none is left, but at most for as long as the previous suspect has held them up. Thus neither side starves,
+-- however slow the handlers or long the backlog. Two columns of sequenced_message hold this state:
 --
 --     yields_since   yields_until   the suspect
 --     ------------   ------------   ---------------------------------------------------------
@@ -11,7 +12,7 @@
 --     set            NULL           will yield, because a poll has leased a suspect at that time
 --     set            set            has been yielding since a poll first came to it
 --
--- All functions expect the declarations to be locked.
+-- All functions expect the caller to have called _inbox_lock_declarations().
 
 -- Locks the oldest suspect and returns its id, or NULL. A suspect whose lease has expired again is recorded as a crash
 -- and passed over, up to 100 times per call.
@@ -56,7 +57,8 @@ END $$;
 
 -- Notes that a poll has returned other messages instead of a suspect. The first such poll sets yields_until: the other
 -- messages get as much time as the previous suspect has held them up, at most one lease. They get at least a hundredth
--- of the lease (0.3 s by default), so that a small backlog need not take turns. Expects the record to be locked.
+-- of the lease (0.3 s by default), so that a small backlog is finished before the next suspect. Expects the suspect's
+-- row to be locked.
 --
 --     has_more   whether the poll was full. Any shorter poll ends the yielding, because an empty one is rare under
 --                steady traffic

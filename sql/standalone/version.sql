@@ -4,13 +4,15 @@
 --     2. The upgrade drops one of them, creates it again with another oid, and commits.
 --     3. The take fails with XX000, "cache lookup failed for function", which a client counts as an attempt.
 --
--- Only those that are no longer listed go first, because an old overload would make calls ambiguous.
+-- Only the internal functions that this version no longer has are dropped first, because an old overload would make
+-- calls ambiguous.
 DO $$
 BEGIN
     IF to_regprocedure('@extschema@.inbox_version()') IS NULL THEN
         RETURN;
     ELSIF string_to_array(@extschema@.inbox_version(), '.')::integer[] < '{0,7}' THEN
-        -- Results and names of parameters have changed since then, which CREATE OR REPLACE refuses.
+        -- Before 0.7.0, some results and parameter names were different, which CREATE OR REPLACE cannot change. So all
+        -- internal functions of such a version are dropped.
         PERFORM @extschema@._inbox_drop_internals(keep => '{}');
     ELSE
         PERFORM @extschema@._inbox_drop_internals(keep => ARRAY(SELECT o.id FROM @extschema@._inbox_objects() o));

@@ -1,9 +1,10 @@
 -- Locks all tables and views before an upgrade changes any, or gives up. Consumers queue behind a lock that we wait
 -- for, so the wait must end, also if a dump or a handler does not. All locks share the limit of timeout-before.sql.
 --
--- An operator's query locks a public view first, and the consumers' calls begin with sequence_instance and
--- sequence_type. With these in front, both wait for us without holding anything that we need. If a session does hold
--- the next relation while it waits for us, we let go of all and begin with that one, instead of ending in a deadlock.
+-- The order of the locks avoids deadlocks. An operator's query locks a public view first, and the consumers' calls
+-- begin with sequence_instance and sequence_type. We lock those first, so both wait for us without holding anything
+-- that we need. If a session does hold the next relation while it waits for us, we release all locks, and start again
+-- with that relation.
 DO $$
 DECLARE
     own_timeout text := current_setting('lock_timeout');

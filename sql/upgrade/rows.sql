@@ -1,24 +1,26 @@
--- Converts the messages that versions before 0.7.0 have stored. 0.6.0 has changed their meaning without doing so.
--- Every conversion of rows belongs here, behind the two guards.
+-- Converts the messages that versions before 0.7.0 have stored. Version 0.6.0 changed the meaning of some columns, but
+-- did not convert the existing rows. Every conversion of rows belongs here, after the two checks at the top.
 DO $$
 DECLARE
     stored record;
     line   bigint;
     rival  text;
 BEGIN
-    -- Once is enough, and consumers wait meanwhile. This function came with 0.7.0.
+    -- Convert only once, because consumers wait meanwhile. If the function _inbox_reject_waiting() existed before this
+    -- script, the inbox already had version 0.7.0 or later.
     IF current_setting('inbox_install.snapshot')::jsonb @> '[{"name": "_inbox_reject_waiting"}]' THEN
         RETURN;
     END IF;
-    -- A subscriber gets the converted rows from its publisher. With its own, the replication would stop at a conflict.
+    -- A subscriber gets the converted rows from its publisher. If it also converted its own, the replication would stop
+    -- at a conflict.
     IF EXISTS (SELECT FROM pg_subscription_rel r WHERE r.srrelid = '@extschema@.sequenced_message'::regclass) THEN
         RAISE WARNING 'the stored messages of a subscriber are not converted' USING
             HINT = 'Upgrade the publisher before you drop the subscription.';
         RETURN;
     END IF;
 
-    -- Only its record said that a message was skipped. Housekeeping now deletes that record, so the claim and the
-    -- instance must say it.
+    -- In older versions, only a message's row in sequenced_message said that it was skipped. Housekeeping now deletes
+    -- that row, so the claim and the instance must say it.
     FOR stored IN
         SELECT m.message_type AS type, m.idempotence_id AS key, i.id AS instance,
             CASE WHEN m.position < i.next_position AND NOT m.rejected AND NOT i.skipped_positions @> m.position
@@ -33,8 +35,9 @@ BEGIN
         WHERE i.id = stored.instance AND stored.unlisted IS NOT NULL;
     END LOOP;
 
-    -- A failed message that was resent with another context was ordered by created_at, the time of that move. Now
-    -- arrival_id orders it. Where there is such a message, those of its type trade their arrivals to get the old order.
+    -- Older versions ordered a failed message that was resent with another context by created_at, the time of that
+    -- move. Now arrival_id orders it. Where there may be such a message, the messages of its type swap their arrival
+    -- ids, so that they keep their old order.
     FOR stored IN
         WITH ranked AS (
             SELECT m.id, m.sequence_instance_id, m.message_type, coalesce(m.arrival_id, m.id) AS arrival,
@@ -55,7 +58,7 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET arrival_id = stored.arrival WHERE m.id = stored.id;
     END LOOP;
 
-    -- Every READY message was due. Now only the head of a line is.
+    -- In older versions, every READY message had a next_attempt_at. Now only the first READY message of a context has.
     UPDATE @extschema@.sequenced_message m SET next_attempt_at = CASE WHEN r.is_head THEN m.state_changed_at END
     FROM (
         SELECT o.id, row_number() OVER (
@@ -72,7 +75,8 @@ BEGIN
         UPDATE @extschema@.sequenced_message m SET invalid = stored.invalid WHERE m.id = stored.id;
     END LOOP;
 
-    -- Releases the first message of a line that has got stuck, by the wrong order above or after inbox_close().
+    -- Releases the first WAITING message of each context that has got stuck, by the wrong order above or after
+    -- inbox_close().
     FOR line IN
         SELECT i.id FROM @extschema@.sequence_instance i JOIN @extschema@.sequence_type s ON s.name = i.name
         WHERE i.id IN (SELECT m.sequence_instance_id FROM @extschema@.sequenced_message m WHERE m.state = 'WAITING')
@@ -81,7 +85,8 @@ BEGIN
         PERFORM @extschema@._inbox_message_has_passed(line);
     END LOOP;
 
-    -- A message without a context was not bound to its type, so another type could take its id.
+    -- Older versions did not tie the id of a message without a context to its type, so another type could take the id.
+    -- Tie the ids of the stored messages now.
     FOR stored IN
         SELECT t.sequence_name AS sequence, m.label AS type, m.idempotence_id AS key
         FROM @extschema@.sequenced_message m
@@ -91,7 +96,8 @@ BEGIN
     LOOP
         CONTINUE WHEN @extschema@._inbox_is_untyped(@extschema@._inbox_declaration(stored.sequence));
         CONTINUE WHEN @extschema@._inbox_bind_to_type(stored.sequence, stored.type, stored.key);
-        -- That has happened, and the stored message is refused. These are the names of _inbox_bind_to_type().
+        -- Another type has taken the id, so the stored message would be refused. Give the id back to the stored
+        -- message's type. The claim names below are those that _inbox_bind_to_type() uses.
         FOREACH rival IN ARRAY @extschema@._inbox_due_types(ARRAY[stored.sequence]) LOOP
             PERFORM @extschema@._inbox_delete_plain_claim(repeat(chr(1), 3) || rival, stored.key, true);
         END LOOP;
