@@ -3,17 +3,23 @@ package sequentialinbox;
 import java.util.function.BooleanSupplier;
 
 /**
- * Makes the broker's reader store messages more slowly than busy workers drain them (W31). A stored message costs several
- * times as much as one that runs directly, so a reader at full speed would keep the workers behind for good.
+ * Slows down the thread that reads from the broker while the workers clear a backlog of stored messages (W31). A
+ * message that is stored and polled costs several times as much as one that is processed on arrival. While a context
+ * has a backlog, its new messages are stored too, so a reader at full speed would keep the workers behind for good.
  */
 final class Backpressure {
     private static final long STEP_MILLIS = 100;
 
     private final int mostCredits;
     private final BooleanSupplier areWorkersBusy;
-    /** One for each message that the workers have finished. */
+    /**
+     * The workers earn one credit for each message that they finish, and the reader spends two for each that it stores.
+     */
     private int credits;
-    /** Workers that finish nothing are stuck, and waiting would not help them. */
+    /**
+     * The reader waits only until this time, which is shortly after the workers have last finished a message. Workers
+     * that finish nothing are stuck, and waiting would not help them.
+     */
     private long appliesUntil = Long.MIN_VALUE;
 
     Backpressure(Options options, BooleanSupplier areWorkersBusy) {
@@ -27,12 +33,15 @@ final class Backpressure {
         notifyAll();
     }
 
-    /** Call it when the workers may have become idle. */
+    /** Makes a waiting reader check again whether the workers are busy. Call it when they may have become idle. */
     synchronized void wake() {
         notifyAll();
     }
 
-    /** Waits until the workers have finished two messages for each of these, or are idle, but not for long. */
+    /**
+     * Makes the reader wait until the workers have finished two messages for each one that it has stored, or until they
+     * are idle. It waits for at most 100 ms for each stored message, and for at most a second in all.
+     */
     synchronized void yieldFor(int stored) {
         if (Time.now() > appliesUntil) return;
         var until = Time.now() + STEP_MILLIS * Math.min(stored, 10);

@@ -1,8 +1,11 @@
 package sequentialinbox;
 
-/** How many messages share a transaction. It grows while batches are fast, and shrinks if they fail or are slow (W37). */
+/**
+ * How many messages share a transaction. The size grows while batches are fast, and shrinks if they fail or are slow
+ * (W37). It is a fraction, so that it can grow in small steps while messages run one by one.
+ */
 final class BatchSize {
-    /** A smaller batch costs more than its messages cost one by one. */
+    /** Below this size, messages run one by one, because a smaller batch would cost more than that. */
     static final int SMALLEST = 4;
 
     private static final long FAST_SINGLE_MILLIS = 50;
@@ -11,7 +14,7 @@ final class BatchSize {
 
     private final int most;
     private double size;
-    /** How often the size has fallen below the smallest since a batch has succeeded. */
+    /** How often the size has fallen below {@link #SMALLEST} since the last batch that has succeeded. */
     private int falls;
     private long generation;
 
@@ -24,7 +27,10 @@ final class BatchSize {
         return new BatchSize(SMALLEST, options);
     }
 
-    /** Workers first see ten fast handlers, so that slow ones are spread over all of them. */
+    /**
+     * Workers start just below the smallest batch, and reach it after ten fast handlers. If the handlers are slow, each
+     * worker thus keeps getting one message at a time, and all of them are busy.
+     */
     static BatchSize forWorkers(Options options) {
         return new BatchSize(SMALLEST - 0.1, options);
     }
@@ -34,7 +40,11 @@ final class BatchSize {
         return size < SMALLEST ? 1 : (int) size;
     }
 
-    /** How often the size was lowered. One stall hits all running batches, so those of an earlier generation only raise it. */
+    /**
+     * Counts how often the size was lowered. A batch notes this number at its start, and passes it as {@code beganIn}
+     * at its end. One stall of the database slows down all running batches, but should lower the size only once, so a
+     * batch that began in an earlier generation can only raise the size.
+     */
     synchronized long generation() {
         return generation;
     }
@@ -53,6 +63,10 @@ final class BatchSize {
         if (beganIn == generation) set(0.7 * fitting(count, millis));
     }
 
+    /**
+     * A fast message that has run by itself moves the size a step towards batches. The step is halved with each further
+     * fall, so that handlers which keep failing in batches are seldom tried in one.
+     */
     synchronized void afterSingle(long millis) {
         var step = Math.max(0.0001, Math.scalb(0.01, -Math.max(0, falls - 1)));
         if (size < SMALLEST && millis <= FAST_SINGLE_MILLIS) set(size + step);
@@ -62,7 +76,7 @@ final class BatchSize {
         return millis > SLOW_MILLIS ? Math.min(size, (double) count * SLOW_MILLIS / millis) : size;
     }
 
-    /** Without the rounding, ten steps from 3.9 would end just below 4. */
+    /** The size is rounded, because ten floating-point steps of 0.01 from 3.9 would otherwise end just below 4. */
     private void set(double wanted) {
         if (size >= SMALLEST && wanted < SMALLEST) falls++;
         if (wanted < size) generation++;

@@ -9,13 +9,17 @@ import java.util.stream.IntStream;
 import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.Inbox.Outcome;
 
-/** Lets the messages of one list share transactions. It records no failure: such a message is repeated by itself (W35). */
+/**
+ * Processes a list of messages in batches, each of which shares one transaction. A batch never records a failure: it is
+ * rolled back, and the message that has failed is repeated in a transaction of its own (W35).
+ */
 final class Batches {
     private static final long MAX_BYTES = 4 << 20;
 
     private final Processor processor;
     private final BatchSize size;
     private final Owner owner;
+    /** The messages that have made a batch fail, or may have. Each of them will run by itself. */
     private final Set<Delivery> failed = Collections.newSetFromMap(new IdentityHashMap<>());
 
     Batches(Processor processor, BatchSize size, Owner owner) {
@@ -30,7 +34,10 @@ final class Batches {
         return outcomes;
     }
 
-    /** Runs one transaction for the first deliveries. A failed batch returns no outcome, and the next calls split it. */
+    /**
+     * Runs one transaction for the first deliveries of the list, and returns their outcomes. After a failed batch the
+     * result is empty, and the following calls run those deliveries in smaller parts.
+     */
     List<Outcome> processNext(List<Delivery> rest) {
         var generation = size.generation();
         var batch = firstBatch(rest);
@@ -48,7 +55,10 @@ final class Batches {
         return List.of();
     }
 
-    /** The messages before one that has failed stay together, although the size has shrunk since. */
+    /**
+     * Chooses the deliveries for the next transaction. After a failed batch, those are all deliveries before the one
+     * that has failed, even if the batch size has shrunk since, because they have just succeeded together.
+     */
     private List<Delivery> firstBatch(List<Delivery> rest) {
         var most = IntStream.range(0, failed.isEmpty() ? 0 : rest.size()).filter(it -> failed.contains(rest.get(it)))
             .findFirst().orElse(Math.min(size.get(), rest.size()));
@@ -65,7 +75,8 @@ final class Batches {
         failed.remove(delivery);
         var startedAt = Time.now();
         var outcome = processor.process(delivery, owner);
-        // WorkersLifecycle must see how fast the handler is before they poll more than they can start.
+        // Only a success may raise the size, by which the workers decide how many messages to poll. A polled message
+        // that was not taken has run no handler, so it does not show that the handler is fast.
         var isSuccess = outcome == Outcome.PROCESSED || (outcome == Outcome.NOT_TAKEN && !delivery.isPolled());
         if (isSuccess) size.afterSingle(Time.since(startedAt));
         return outcome;

@@ -11,15 +11,19 @@ import org.springframework.transaction.support.TransactionTemplate;
 import org.springframework.util.Assert;
 import org.springframework.util.ClassUtils;
 
-/** The transaction that is open when the application calls the inbox. */
+/** The application's own transaction, which may be open when it calls the inbox. */
 record CallersTransaction(Database database) {
     private static final boolean IS_TEST =
         ClassUtils.isPresent("org.springframework.test.context.TestContext", CallersTransaction.class.getClassLoader());
     private static final String ADVICE = ": leave @Transactional off this test, or call only putInTransaction";
 
-    /** A failure makes it rollback-only, because its COMMIT would otherwise roll back and report success. */
+    /**
+     * Runs the work in the caller's transaction. If the work fails, the transaction is marked rollback-only: a caller
+     * that caught the error would otherwise commit, and PostgreSQL would roll back while the driver reports success.
+     */
     void join(Runnable work, Runnable afterCommit) {
-        // In an AFTER_COMMIT listener, the manager would still find the transaction that has ended.
+        // PROPAGATION_MANDATORY does not check enough: in an AFTER_COMMIT listener, the transaction manager would still
+        // find the transaction that has ended.
         Assert.state(isOpen(), "putInTransaction needs an active transaction of the inbox's DataSource");
         var mandatory = new DefaultTransactionDefinition(TransactionDefinition.PROPAGATION_MANDATORY);
         new TransactionTemplate(database.transactions().manager(), mandatory).executeWithoutResult(status -> work.run());
@@ -32,9 +36,11 @@ record CallersTransaction(Database database) {
     }
 
     /**
-     * Throws if a new transaction would wait for the caller's, as after inbox_reset() or a declaration in a
-     * {@code @Transactional} test. PostgreSQL cannot see that deadlock. On a SingleConnectionDataSource, it would commit
-     * the caller's instead. Only tests pay for this round trip.
+     * Throws if a new transaction would wait for the caller's for ever. That happens in a {@code @Transactional} test
+     * that has called inbox_reset() or declared a sequence, or that holds the pool's only connection. PostgreSQL cannot
+     * see that deadlock, because the caller waits in Java. On a SingleConnectionDataSource, the new transaction would
+     * instead commit the caller's. The check costs a round trip, so it runs only if Spring's test framework is on the
+     * class path.
      */
     void checkNotBlocking() {
         if (!IS_TEST || !isOpen() || HandlerTransaction.current().isPresent()) return;

@@ -17,33 +17,42 @@ import org.springframework.transaction.annotation.Isolation;
 import sequentialinbox.Inbox.Message;
 
 /**
- * The SQL calls of one consumer. All but the takes, done and putInTransaction have their own transaction.
+ * The SQL calls of one consumer. {@code take}, {@code takeBatch}, {@code done} and {@code putInTransaction} run in the
+ * current transaction, and each other call has a transaction of its own.
  *
- * <p>The driver sends BEGIN together with the first statement, so a wait for a lock looks like a silent connection. A call
- * that may wait spends a round trip to tell them apart. A take and a put first try without it, and are cancelled well
- * before the deadline. Their caller then repeats them with {@code mayWait}, and the connection stays open.
+ * <p>Each statement has a deadline, which detects a dead connection (W28). The driver sends BEGIN together with the
+ * first statement, so if that statement waits for a lock, the connection looks just as silent as a dead one. A call
+ * with {@code mayWait} therefore first checks the connection with a round trip, and then gets a longer deadline. To
+ * save that round trip, a take or a put begins with a <em>first try</em> without it, which is cancelled after 5
+ * seconds, well before the deadline would close the connection. The caller then repeats the call with {@code mayWait}.
  *
- * <p>A large call always spends that round trip. The deadline covers only reads, so a write to a vanished server would
- * block once the socket's send buffer is full, until TCP gives up.
+ * <p>A call that sends much data always checks the connection first. The deadline covers only reads, so a write to a
+ * server that has vanished would fill the socket's send buffer, and then block until TCP gives up.
  */
 record Calls(Database database, String consumer, Inbox.Policy policy, Options options, Patience forCalls, Patience forPolls) {
     /**
-     * @param flags which messages a take has given out
-     * @param place the database of the take: a DataSource can route to several, and one id may run in each (W21)
-     * @param lockTimeout the setting that a batch has replaced; null for a single message
+     * The result of inbox_take or inbox_take_batch.
+     *
+     * @param flags for each message, whether its handler must run now
+     * @param place the name and address of the database. A DataSource can route to several databases, and messages with
+     *     the same id may then run in each of them at once (W21)
+     * @param lockTimeout the session's usual lock_timeout, which a batch has replaced; null for a single message
      */
     record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
     private static final String CANCELLED = "57014";
     private static final String ISOLATION_IS_FIXED = "25001";
     private static final int FIRST_TRY_SECONDS = 5;
-    /** Linux's initial send buffer. */
+    /** The initial size of a socket's send buffer on Linux. Writing more than this can block. */
     private static final int LARGE_BYTES = 16 * 1024;
     private static final RowMapper<String> TEXT = (row, number) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
     /** A poll does not wait for the synchronous standby, because a failover may lose a lease without harm (W18). */
     private static final String LOCAL_COMMIT = "SET LOCAL synchronous_commit = local; ";
-    /** Frees a handler that waits, on a second connection, for a lock of its own batch (W36). */
+    /**
+     * Ends a batch's transaction after 2 idle seconds, unless the session has a shorter limit. That frees a handler
+     * which waits, on a second connection, for a lock that its own batch holds (W36).
+     */
     private static final String LIMIT_IDLE_TIME = """
         CASE WHEN current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '2s'
             THEN set_config('idle_in_transaction_session_timeout', '2s', true) END""";
@@ -52,7 +61,10 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         this(database, consumer, policy, options, new Patience(), new Patience());
     }
 
-    /** Whether we have cancelled a first try. An earlier cancellation is a DBA's, and the call must not wait again. */
+    /**
+     * Whether the error is the cancellation of a first try that has run out of time. A cancellation that comes earlier
+     * is an administrator's, and the call must then not be repeated with a longer wait.
+     */
     static boolean hasUsedUpFirstTry(Throwable error, long startedAt) {
         return Errors.hasSqlstate(error, CANCELLED) && Time.since(startedAt) >= FIRST_TRY_SECONDS * 1000L;
     }
@@ -70,7 +82,10 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return rows.get(0);
     }
 
-    /** Batches that write the same rows deadlock, so one fails instead of waiting (W36). CASE sets the limit first. */
+    /**
+     * Two batches that write the same rows can deadlock, so a short lock_timeout makes one of them fail instead of
+     * waiting (W36). The CASE makes sure that the timeout is set before inbox_take_batch runs.
+     */
     Taken takeBatch(List<Delivery> deliveries) {
         if (isLarge(deliveries)) ping(setIsolation());
         var sql = setIsolation() + "SELECT CASE WHEN set_config('lock_timeout', '20ms', true) IS NOT NULL THEN "
@@ -92,7 +107,9 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
             hasContent ? optional(all, Message::headers, String[]::new) : null).get(0);
     }
 
-    /** SET statements before the query share its round trip. */
+    /**
+     * Returns the rows of a query. The SQL can begin with SET statements, which then need no round trip of their own.
+     */
     private <T> List<T> query(String sql, boolean isFirstTry, RowMapper<T> mapper, Object... values) {
         PreparedStatementCallback<List<T>> query = statement -> {
             new ArgumentPreparedStatementSetter(values).setValues(statement);
@@ -104,19 +121,25 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return database.jdbc().execute(sql, query);
     }
 
-    /** The SET travels with the first statement. Spring would need three round trips, and would change the whole session. */
+    /**
+     * Returns the SET statement for the consumer's isolation level, which is sent with the transaction's first
+     * statement. Spring's own way to set the level would need three round trips, and would change the whole session.
+     */
     private String setIsolation() {
         var level = options.isolation();
         return level == Isolation.DEFAULT ? "" : "SET TRANSACTION ISOLATION LEVEL " + level.name().replace('_', ' ') + "; ";
     }
 
-    /** Returns null if no message has the field, which spares the server an array. */
+    /** Returns one field of all messages, or null if no message has it, which spares the server an array of nulls. */
     private static <T> T[] optional(List<Message> messages, Function<Message, T> field, IntFunction<T[]> newArray) {
         var values = messages.stream().map(field).toArray(newArray);
         return Arrays.stream(values).allMatch(Objects::isNull) ? null : values;
     }
 
-    /** The COMMIT runs the handlers' deferred triggers, so they get its deadline, and the usual lock_timeout. */
+    /**
+     * Calls inbox_done(), and prepares the COMMIT. A batch gets the session's usual lock_timeout back here, because the
+     * COMMIT runs the handlers' deferred triggers, which must not fail at the batch's short one.
+     */
     void done(Session session, Taken taken) {
         session.limit(Session.DEADLINE);
         var sql = "SELECT " + database.qualified("inbox_done") + "()";
@@ -148,7 +171,11 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         return atReadCommitted(prelude -> run(call, prelude, true));
     }
 
-    /** Returns whether it has ended the lease of the whole run. Another process may be running the message (W26). */
+    /**
+     * Ends the lease of a polled message without using an attempt. Returns whether that has happened, in which case the
+     * lease has also ended for the later messages of its context from the same poll. It waits only briefly for the
+     * message's lock, because another process may be running the message (W26).
+     */
     boolean giveBack(Delivery delivery) {
         var call = call("inbox_postpone", delivery, ", delay => '0'");
         var sql = LOCAL_COMMIT + "SET LOCAL lock_timeout = '250ms'; " + call.sql;
@@ -157,8 +184,10 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
     }
 
     /**
-     * Passes the transaction its first statement. At the role's or the pool's default level, recording a conflict could
-     * fail with another conflict. That level must stay if the application begins each transaction with a query of its own.
+     * Runs a transaction at READ COMMITTED: the function gets a SET statement, which it must send first. At a stricter
+     * default level of the role or the pool, recording a conflict could fail with another conflict. If the
+     * application's DataSource begins each transaction with a query, the level can no longer be set, so the function is
+     * called again without the SET.
      */
     private static <T> T atReadCommitted(Function<String, T> transaction) {
         try {

@@ -11,11 +11,13 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ClassUtils;
 
 /**
- * Calls inbox_done() as the last thing before COMMIT, and finds out whether that succeeds.
+ * Calls inbox_done() as the last statement before the COMMIT of a handler's transaction, and finds out whether the
+ * COMMIT succeeds.
  *
- * <p>If any code swallowed an SQL error between the two, COMMIT would roll back and the driver would report success.
- * Spring runs the beforeCommit callbacks, then the beforeCompletion callbacks, and then the transaction manager's
- * listeners, of which ours is the last. Only {@link HibernateCommit} comes even later.
+ * <p>No code of the application may run between the two. If such code swallowed an SQL error, COMMIT would roll back,
+ * and the driver would report success. Before a commit, Spring runs the beforeCommit callbacks, then the
+ * beforeCompletion callbacks, and then the transaction manager's listeners, so the call is made by a listener that is
+ * kept last. Hibernate runs still more code after that, so with Hibernate, {@link HibernateCommit} makes the call.
  */
 final class Commit implements TransactionSynchronization {
     static final String ROLLBACK_ONLY = "the handler returned, but its transaction is rollback-only";
@@ -55,7 +57,12 @@ final class Commit implements TransactionSynchronization {
         this.done = done;
     }
 
-    /** Call it before the handler runs. */
+    /**
+     * Registers a new instance with the current transaction. Call it before the handler runs.
+     *
+     * @param beforeFlush runs after all of Spring's callbacks, before the ORM's last flush
+     * @param done calls inbox_done()
+     */
     static Commit register(
             AbstractPlatformTransactionManager manager, TransactionStatus transaction, Session session,
             Runnable beforeFlush, Runnable done) {
@@ -65,13 +72,16 @@ final class Commit implements TransactionSynchronization {
         return commit;
     }
 
-    /** Whether a handler has left something for the commit. Of other JPA providers than Hibernate, that is unknown. */
+    /**
+     * Whether a handler has left work for the commit, such as a callback, so that it cannot share its transaction with
+     * the next handler. With a JPA provider other than Hibernate that is unknown, and the answer is always yes.
+     */
     boolean hasWork() {
         if (countCallbacks() > callbacksBefore) return true;
         return hibernate == null ? !(manager instanceof DataSourceTransactionManager) : hibernate.hasWork();
     }
 
-    /** The starter's own do not count. */
+    /** Counts the transaction's synchronizations, except for those that the starter itself has registered. */
     private static long countCallbacks() {
         return TransactionSynchronizationManager.getSynchronizations().stream()
             .filter(it -> !it.getClass().getPackageName().equals(Commit.class.getPackageName())).count();
@@ -86,7 +96,11 @@ final class Commit implements TransactionSynchronization {
         listenLast(manager);
     }
 
-    /** The application can add listeners at any time. The list is replaced, because other threads iterate over it. */
+    /**
+     * Makes our listener the transaction manager's last one. That is checked for each transaction, because the
+     * application can add listeners at any time. The list is replaced and not changed, because other threads iterate
+     * over it.
+     */
     static void listenLast(AbstractPlatformTransactionManager manager) {
         TransactionExecutionListener last = null;
         for (var listener : manager.getTransactionExecutionListeners()) last = listener;
@@ -111,16 +125,19 @@ final class Commit implements TransactionSynchronization {
         }
     }
 
-    /** Nothing but COMMIT may follow. */
+    /** Calls inbox_done(). Nothing but COMMIT may follow. */
     private void finish() {
-        // Spring looks at this mark before the callbacks run, so it would commit in spite of theirs.
+        // Spring checks for rollback-only before the callbacks run, so it would commit although a callback has set the
+        // mark.
         if (transaction.isRollbackOnly()) throw new IllegalStateException(ROLLBACK_ONLY);
         isFinishing = true;
         done.run();
         isDone = true;
     }
 
-    /** Whether the application's code has all run. */
+    /**
+     * Whether the handlers and all callbacks before the commit have run, so that only inbox_done() and COMMIT are left.
+     */
     boolean isFinishing() {
         return isFinishing;
     }
@@ -140,7 +157,10 @@ final class Commit implements TransactionSynchronization {
         if (hibernate != null) hibernate.close();
     }
 
-    /** Hibernate can roll back and report a commit, but then it has not let us finish. */
+    /**
+     * Whether the transaction has committed. Spring's word is not enough, because Hibernate can roll back and still
+     * report a commit. In that case inbox_done() has not been called.
+     */
     boolean hasSucceeded() {
         return isDone && isCommitted;
     }

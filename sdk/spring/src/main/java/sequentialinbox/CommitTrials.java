@@ -4,9 +4,14 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.BooleanSupplier;
 import org.springframework.dao.TransientDataAccessException;
 
-/** Each abandoned COMMIT leaves a session that waits for the standby, so after a miss, only one at a time is tried (W40). */
+/**
+ * Keeps sessions from piling up in the server while its synchronous standby does not answer (W40). When a COMMIT misses
+ * its deadline, its connection is closed, but its session goes on waiting for the standby. After such a miss, only one
+ * COMMIT at a time is therefore sent, the <em>trial</em>, until one succeeds. Other transactions wait for the trial for
+ * a second, and then fail with {@link CommitWaits}.
+ */
 final class CommitTrials extends Patience {
-    /** An outage, but the connection is healthy. */
+    /** Another transaction's trial has not ended in time. This counts as an outage, but the connection is healthy. */
     @SuppressWarnings("serial")
     static final class CommitWaits extends TransientDataAccessException {
         CommitWaits() {
@@ -14,7 +19,10 @@ final class CommitTrials extends Patience {
         }
     }
 
-    /** A longer wait could outlast a lease or the idle_in_transaction_session_timeout, which uses an attempt. */
+    /**
+     * How long a transaction waits for another one's trial. A longer wait could outlast its message's lease or the
+     * idle_in_transaction_session_timeout, and either would cost the message an attempt.
+     */
     private static final long LONGEST_WAIT_MILLIS = 1000;
 
     private final AtomicReference<Session> onTrial = new AtomicReference<>();
@@ -23,6 +31,9 @@ final class CommitTrials extends Patience {
         await(() -> onTrial.get() == null);
     }
 
+    /**
+     * Waits until no trial is running. If the last COMMIT has missed its deadline, this session's becomes the trial.
+     */
     void take(Session session) {
         await(() -> onTrial.compareAndSet(null, hasMissed() ? session : null));
     }

@@ -41,7 +41,11 @@ final class Database {
         return '"' + schema.replace("\"", "\"\"") + "\"." + name;
     }
 
-    /** For work that ends with {@link Session#expectCommit}. It does not begin while that would throw. */
+    /**
+     * Runs a transaction whose COMMIT may have to wait for a synchronous standby. The work must end with
+     * {@link Session#expectCommit}. While an earlier COMMIT is still waiting for the standby, the transaction does not
+     * even begin, because it could not commit.
+     */
     <T> T replicatedTransaction(Function<Session, T> work) {
         commits.awaitNoTrial();
         Commit.listenLast(transactions.manager());
@@ -70,12 +74,13 @@ final class Database {
             if (!failure.compareAndSet(null, error)) failure.get().addSuppressed(error);
         } finally {
             if (failure.get() != null) session.afterFailure(failure.get());
-            commits.release(session); // only now, so that the next trial has the longer deadline
+            // A missed COMMIT is counted first, so that the next one that is tried gets the doubled deadline.
+            commits.release(session);
         }
         throw failure.get();
     }
 
-    /** Throws only if no poll can succeed, and not during an outage. */
+    /** Throws if the inbox is not installed, or if the role may not poll it. An outage passes this check. */
     void checkCanPoll() {
         try {
             transaction(session -> jdbc.queryForList("SELECT FROM " + qualified("inbox_poll") + "('') LIMIT 0"));

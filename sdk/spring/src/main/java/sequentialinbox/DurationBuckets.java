@@ -8,7 +8,10 @@ import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 
-/** Makes the timer of attempts a histogram, with the buckets of OpenTelemetry's conventions for messaging. */
+/**
+ * Makes the timer messaging.process.duration a histogram, with the buckets of OpenTelemetry's conventions for
+ * messaging.
+ */
 @Configuration(proxyBeanMethods = false)
 @ConditionalOnClass(MeterFilter.class)
 class DurationBuckets {

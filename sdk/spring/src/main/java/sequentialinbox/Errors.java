@@ -28,7 +28,10 @@ final class Errors {
 
     private Errors() {}
 
-    /** Compares names, because the classes may be missing. */
+    /**
+     * Whether the error is an instance of one of these classes. It compares names, because their libraries may be
+     * missing.
+     */
     static boolean isOneOf(Throwable error, Set<String> classes) {
         return Stream.<Class<?>>iterate(error.getClass(), Objects::nonNull, Class::getSuperclass)
             .anyMatch(it -> classes.contains(it.getName()));
@@ -44,12 +47,12 @@ final class Errors {
         return chain;
     }
 
-    /** Causes can form a cycle. */
+    /** Stops at an error that is in the list already, because causes can form a cycle. */
     private static void addWithCauses(Throwable error, List<Throwable> chain) {
         for (var it = error; it != null && !chain.contains(it); it = it.getCause()) chain.add(it);
     }
 
-    /** Returns the outermost Permanent or Postpone. */
+    /** Returns what a handler has decided about its message: the outermost Permanent or Postpone among the causes. */
     static Optional<Throwable> decision(Throwable error) {
         return chain(error).stream()
             .filter(it -> it instanceof Inbox.Permanent || it instanceof Inbox.Postpone).findFirst();
@@ -60,7 +63,10 @@ final class Errors {
             .filter(Objects::nonNull).findFirst();
     }
 
-    /** For the inbox. A lost race for a {@code @Version} is a conflict, like a serialization failure. */
+    /**
+     * Returns the SQLSTATE for inbox_record_failure. A failed optimistic lock, such as JPA's {@code @Version}, is
+     * reported as a serialization failure, so that the inbox retries it like any other conflict.
+     */
     static Optional<String> sqlstateToRecord(Throwable error) {
         return chain(error).stream().anyMatch(it -> isOneOf(it, OPTIMISTIC_LOCKS)) ? Optional.of("40001") : sqlstate(error);
     }
@@ -80,14 +86,18 @@ final class Errors {
         return !isUnreachable(error) && sqlstate(error).filter(it -> it.matches("08...|57P..|25P03")).isPresent();
     }
 
-    /** For the error of one of our own calls. */
+    /**
+     * Whether the database is unreachable, has lost the connection, or refuses work for now. Do not ask this about a
+     * handler's error, because a message can itself cause a lost connection or a refusal.
+     */
     static boolean isOutage(Throwable error) {
         return isUnreachable(error) || isLostConnection(error) || isRefused(error);
     }
 
     /**
-     * Whether a call needs a symbol that its session's library lacks, as after an upgrade of the extension. A function
-     * that is not installed has the same SQLSTATE, but the parser adds a position to it.
+     * Whether the session has loaded an older library of the extension, which lacks a C function that the call needs.
+     * That happens after an upgrade, and a new session cures it. An SQL function that is not installed has the same
+     * SQLSTATE, but the parser adds a position to that error.
      */
     static boolean hasOutdatedLibrary(Throwable error) {
         return hasSqlstate(error, "42883") && chain(error).stream()
@@ -96,8 +106,8 @@ final class Errors {
     }
 
     /**
-     * Whether one of our own calls has found the database read-only, short of resources or waiting for its standby, or
-     * its session's library outdated.
+     * Whether the database answers, but cannot do one of the starter's calls for now: it is read-only, is short of
+     * resources, or waits for its standby, or the session has loaded an outdated library of the extension.
      */
     static boolean isRefused(Throwable error) {
         return sqlstate(error).filter(it -> it.equals(READ_ONLY) || it.startsWith("53")).isPresent()
@@ -109,7 +119,10 @@ final class Errors {
         return sqlstate(error).filter(it -> it.matches("22...|42704")).isPresent();
     }
 
-    /** For the error of a take: an outage, a conflict or a timeout. Any other may come back for ever (W10). */
+    /**
+     * Whether an error of inbox_take will pass by itself, because it is an outage, a conflict or a timeout. Any other
+     * error may come back at each attempt, so somebody must see it (W10).
+     */
     static boolean isTransient(Throwable error) {
         return isOutage(error) || sqlstate(error).map(it -> it.matches("40...|55P03|57...")).orElse(true);
     }
@@ -118,7 +131,9 @@ final class Errors {
         return error instanceof CannotCreateTransactionException || error instanceof CannotGetJdbcConnectionException;
     }
 
-    /** For the log. It leaves out the error's text, because that can quote the payload. */
+    /**
+     * Names the error's classes and SQLSTATE for the log. It leaves out the error's text, which can quote the payload.
+     */
     static String describe(Throwable error) {
         var classes = chain(error).stream().map(it -> it.getClass().getSimpleName()).collect(Collectors.joining(" < "));
         return classes + sqlstate(error).map(it -> ", SQLSTATE " + it).orElse("");
@@ -134,7 +149,10 @@ final class Errors {
         return text.toString();
     }
 
-    /** For the inbox. The causes come first, because its history of errors keeps only the start of each. */
+    /**
+     * Returns the text that the inbox stores with a failed message. A list of the causes comes before the stack trace,
+     * because the inbox keeps only the start of each earlier error of a message.
+     */
     static String report(Throwable error) {
         var causes = chain(error).stream().map(Throwable::toString).collect(Collectors.joining("\ncaused by "));
         var trace = new StringWriter();

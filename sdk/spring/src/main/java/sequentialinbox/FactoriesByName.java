@@ -11,13 +11,17 @@ import org.springframework.context.annotation.ContextAnnotationAutowireCandidate
 import org.springframework.core.PriorityOrdered;
 
 /**
- * Injects each of our container factories into the fields and parameters that have its name. Spring ignores those names
- * because of defaultCandidate = false, and would inject the application's factory, whose error handler skips records.
+ * Injects the container factories inboxListeners and inboxBatchListeners into the fields and parameters that have their
+ * names. These beans have defaultCandidate = false, so that they are never injected by type. Spring then ignores a
+ * field's name too, and would inject the application's own factory, whose error handler skips records.
  */
 final class FactoriesByName implements BeanFactoryPostProcessor, PriorityOrdered {
     private static final Set<String> NAMES = Set.of("inboxListeners", "inboxBatchListeners");
 
-    /** Another library's resolver stays, because its beans depend on it. */
+    /**
+     * Replaces only Spring's default resolver. If another library has installed its own, that library's beans depend on
+     * it.
+     */
     @Override
     public void postProcessBeanFactory(ConfigurableListableBeanFactory beans) {
         if (beans instanceof DefaultListableBeanFactory factory

@@ -7,24 +7,34 @@ import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /**
- * Lets the process hold one suspect at a time (W20). A crash counts against a suspect from the moment when it is polled,
- * so a poll that returns one closes the gate for all polls, until that message has ended or its lease has.
+ * Lets the process hold one suspect at a time (W20). A <em>suspect</em> is a message that a process held when it
+ * crashed, so it may be the cause. From the moment when it is polled again, another crash counts against it. A poll
+ * that returns a suspect therefore closes this gate, and no consumer of the process polls until the suspect's handler
+ * has ended, or its lease has.
  */
 final class Gate {
     static final Gate OF_PROCESS = new Gate();
 
-    /** Null while the gate is open. */
+    /** The message that has closed the gate, or null while the gate is open. */
     private Delivery suspect;
+    /** When the suspect's lease ends. The gate then opens even if the suspect is still running. */
     private long opensAt;
+    /**
+     * Counts how often the gate has opened, so that a waiting thread notices an opening even if the gate has closed
+     * again.
+     */
     private long openings;
+    /** How many threads wait for the gate to open. */
     private int waiting;
+    /** How many threads have passed the gate, and have not finished their poll. */
     private int polling;
 
     private Gate() {}
 
     /**
-     * Polls when the gate is open, or returns nothing once that is no longer wanted. A suspect is the only row of its
-     * poll. Pass it to {@link #open} when it has ended.
+     * Waits until the gate is open, and polls. Returns an empty list if {@code isWanted} becomes false meanwhile. If
+     * the poll returns a suspect, that is its only message, and the caller must pass it to {@link #open} after
+     * processing it.
      */
     List<Delivery> poll(
             Supplier<List<Delivery>> poll, Consumer<List<Delivery>> giveBack, Duration lease, BooleanSupplier isWanted)
@@ -41,10 +51,12 @@ final class Gate {
             } finally {
                 leave();
             }
-            // The other polls may hold suspects too, until they have given them back.
+            // Polls that began before the gate closed may return suspects too. Wait until they have given those back.
             if (waitWhile(() -> polling > 0, Time.now() + lease.toMillis() / 2)) return due;
             try {
-                giveBack.accept(due); // before its lease expires, and counts as a crash
+                // Those polls have taken half of the lease. If this suspect's lease expired, that would count as a
+                // crash.
+                giveBack.accept(due);
             } finally {
                 open(due.get(0));
             }
@@ -52,7 +64,10 @@ final class Gate {
         return List.of();
     }
 
-    /** Does nothing unless this delivery has closed the gate. All that have waited count as polling from now on. */
+    /**
+     * Opens the gate if this delivery has closed it. All waiting threads count as polling from now on, so each of them
+     * gets its poll before the next suspect runs.
+     */
     @SuppressWarnings("ReferenceEquality") // a later poll of the same message is another delivery
     synchronized void open(Delivery ended) {
         if (suspect != ended) return;
@@ -84,7 +99,8 @@ final class Gate {
             if (openings == opening) {
                 waiting--;
             } else if (!isAdmitted) {
-                leave(); // it was interrupted just as the gate opened
+                // The thread was interrupted just as the gate opened, so it has been counted as polling.
+                leave();
             }
         }
     }
@@ -101,7 +117,7 @@ final class Gate {
         return true;
     }
 
-    /** Returns false if the condition still holds at that time. */
+    /** Waits while the condition holds. Returns false if it still holds at the time {@code until}. */
     private synchronized boolean waitWhile(BooleanSupplier condition, long until) throws InterruptedException {
         while (condition.getAsBoolean()) {
             var left = until - Time.now();

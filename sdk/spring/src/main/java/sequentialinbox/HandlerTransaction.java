@@ -12,13 +12,18 @@ import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** The transaction of one delivery or of a batch: the take, the handlers and the commit. */
+/**
+ * The transaction of one delivery or of a batch. It calls inbox_take, runs the handler for each message that the inbox
+ * gives out, and commits. It only reports a failure: recording that is left to the caller.
+ */
 final class HandlerTransaction implements TransactionSynchronization {
     /**
-     * @param taken for each delivery, whether the take gave it out; empty if the take has failed
-     * @param error null if there was none. One that comes after the commit does not undo it
+     * How the transaction has ended.
+     *
+     * @param taken for each delivery, whether the inbox has given it to the handler; empty if inbox_take has failed
+     * @param error null if there was none. An error of a callback after the commit does not undo the commit
      * @param culprit the index of the delivery whose handler has failed, or NOBODY
-     * @param isOutage the error says nothing about the message, although its handler has run
+     * @param isOutage whether the database is to blame for the error, and not the message, although its handler has run
      */
     record Result(List<Boolean> taken, boolean isCommitted, Throwable error, int culprit, boolean isOutage) {
         boolean hasFailed() {
@@ -26,18 +31,21 @@ final class HandlerTransaction implements TransactionSynchronization {
         }
     }
 
-    /** A worker, which looks after the transactions that it runs. */
+    /** The worker thread that runs the transaction. It is told about it, and can cancel it at shutdown. */
     interface Owner {
         void onStart(HandlerTransaction attempt);
 
-        /** The current transaction has lost its connection after the take. */
+        /** The current transaction has lost its connection after inbox_take, so its message may be the cause. */
         void onLostConnection();
 
-        /** Whether the deadline for shutdown has passed. */
+        /** Whether the application is stopping, and the consumer's shutdownTimeout has passed. */
         boolean isCancelled();
     }
 
-    /** Fails a batch, because a handler may not have run as it would by itself (W41). Its text can be logged. */
+    /**
+     * Fails a batch, because a handler has done something that could have another result in a transaction of its own
+     * (W41). The exception's text quotes no payload, so it can be logged.
+     */
     @SuppressWarnings("serial")
     static final class Unfit extends RuntimeException {
         Unfit(String deed) {
@@ -45,11 +53,14 @@ final class HandlerTransaction implements TransactionSynchronization {
         }
     }
 
-    /** A handler that runs. */
+    /** The call of the handler that is running, for the delivery with this index. */
     private record Step(int index, long startedAt, LentConnection connection, RunningHandlers.Key key) {}
 
     static final int NOBODY = -1;
-    /** A handler that takes this long may have met the batch's lock_timeout, and swallowed the error. */
+    /**
+     * A batch has a lock_timeout of 20 ms. A handler that takes almost as long may have met it, and swallowed the
+     * error.
+     */
     private static final long SLOW_MILLIS = 18;
 
     private final Calls calls;
@@ -66,7 +77,8 @@ final class HandlerTransaction implements TransactionSynchronization {
     private Throwable error;
     private int culprit = NOBODY;
     private Unfit suspension;
-    // These fields change only under this object's lock, because the watching thread acts on them.
+    // With a timeout, the caller's thread watches the handler's thread, and may abandon it. The following fields
+    // therefore change only under this object's lock.
     private volatile Step step;
     private volatile boolean isAbandoned;
     private Session session;
@@ -85,7 +97,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         this.mayWait = mayWait;
     }
 
-    /** Returns this thread's current transaction, if that has taken a message. */
+    /** Returns the handler's transaction that this thread is in, if any. */
     static Optional<HandlerTransaction> current() {
         if (!TransactionSynchronizationManager.isSynchronizationActive()) return Optional.empty();
         return TransactionSynchronizationManager.getSynchronizations().stream()
@@ -100,7 +112,10 @@ final class HandlerTransaction implements TransactionSynchronization {
         return session.isolation();
     }
 
-    /** The owner is null outside of work. Throws CancellationException if the owner cancels it. */
+    /**
+     * Runs the transaction. If a timeout or the shutdown may have to end it, it runs in another thread, which this one
+     * watches. The owner is null unless a worker calls this. Throws CancellationException if the owner cancels it.
+     */
     Result run(Owner owner) {
         if (owner != null) owner.onStart(this);
         var canBeCancelled = owner != null && calls.options().shutdownTimeout() != null;
@@ -111,7 +126,10 @@ final class HandlerTransaction implements TransactionSynchronization {
         return watch(calls.policy().timeout(), owner);
     }
 
-    /** For how long the current handler has been running. It is 0 if there is none, or nobody waits for it any more. */
+    /**
+     * For how long the current handler has been running. It is 0 if none is running, or if the handler has been
+     * abandoned.
+     */
     long handlerMillis() {
         var current = step;
         return current == null || isAbandoned ? 0 : Time.since(current.startedAt);
@@ -131,7 +149,8 @@ final class HandlerTransaction implements TransactionSynchronization {
                 return null;
             });
         } catch (RuntimeException | Error later) {
-            // A failed rollback must not hide its cause, but it can tell why the server has ended the session.
+            // If the rollback fails too, the first error stays the main one. The rollback's error is attached to it,
+            // because it can tell why the server has ended the session.
             if (error == null) {
                 error = later;
             } else if (!Errors.chain(later).contains(error)) {
@@ -148,7 +167,8 @@ final class HandlerTransaction implements TransactionSynchronization {
     private boolean isOutage() {
         if (Errors.hasSqlstate(error, Errors.DISK_FULL)) return true;
         if (commit == null || !commit.isFinishing()) return false;
-        // COMMIT runs the handler's deferred triggers, so the message may be the cause of a refusal there.
+        // A refusal of inbox_done(), such as "read-only", is an outage. A refusal of COMMIT is not, because COMMIT runs
+        // the handler's deferred triggers, so the message may be its cause.
         return Errors.isSilence(error) || (!commit.isDone() && Errors.isRefused(error));
     }
 
@@ -162,12 +182,16 @@ final class HandlerTransaction implements TransactionSynchronization {
         thread = Thread.currentThread();
     }
 
-    /** Keeps the error. Spring would log a thrown one with its text, which can quote the payload. */
+    /**
+     * Runs the handlers of the messages that the inbox has given out. It keeps an error in a field instead of throwing
+     * it, because Spring would log a thrown one with its text, which can quote the payload.
+     */
     private void handleAll(TransactionStatus transaction) {
         try {
             session.limit(null);
             var level = calls.options().isolation();
-            // For a transaction manager that validates the methods that join.
+            // The level was set by SQL, so Spring does not know it. A transaction manager with
+            // validateExistingTransaction needs it to check the methods that join the transaction.
             if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
             commit = Commit.register(transactions.manager(), transaction, session, this::limitLastFlush, this::done);
             TransactionSynchronizationManager.registerSynchronization(this);
@@ -188,13 +212,19 @@ final class HandlerTransaction implements TransactionSynchronization {
         }
     }
 
-    /** The last flush has the handler's statements, but its step has ended, so nobody watches its timeout. */
+    /**
+     * The ORM's last flush sends statements of the handler, but the handler has ended by then, so nobody watches its
+     * timeout any more. The statements get a deadline on the connection instead.
+     */
     private void limitLastFlush() {
         var timeout = calls.policy().timeout();
         session.limit(timeout == null ? null : timeout.plus(Session.DEADLINE));
     }
 
-    /** Keeps the error, because Spring throws another one if the rollback fails too. */
+    /**
+     * Calls inbox_done(). Its error is also kept in a field, because Spring throws another one if the rollback fails
+     * too.
+     */
     private void done() {
         try {
             calls.done(session, taken);
@@ -205,7 +235,11 @@ final class HandlerTransaction implements TransactionSynchronization {
         }
     }
 
-    /** A single message's step lasts until the commit. In a batch, the next handler must find it completed (W34). */
+    /**
+     * Runs one handler. A single message counts as running until the commit, because its BEFORE_COMMIT listeners are
+     * part of it. In a batch, each message is completed here, so that the next handler finds what it would find in a
+     * transaction of its own (W34).
+     */
     private void handle(int index, TransactionStatus transaction) throws Exception {
         var startedAt = enter(index).startedAt;
         try {
@@ -219,7 +253,8 @@ final class HandlerTransaction implements TransactionSynchronization {
         if (!isBatch()) return;
         leave();
         if (suspension != null) throw suspension;
-        // After a ROLLBACK, the next handlers would write in a transaction that has no commit guard.
+        // If the handler has rolled back, the next handlers would write in a new transaction, in which the inbox has
+        // not taken their messages.
         if (!session.isInTransaction()) throw new Unfit("has swallowed an SQL error, or ended its transaction");
         if (commit.hasWork()) throw new Unfit("leaves work for the commit, such as a callback or an optimistic lock");
         if (Time.since(startedAt) >= SLOW_MILLIS) throw new Unfit("takes " + SLOW_MILLIS + " ms or more");
@@ -235,7 +270,11 @@ final class HandlerTransaction implements TransactionSynchronization {
         if (Thread.currentThread().isInterrupted() && (isInOurThread || Listeners.isListener())) Thread.interrupted();
     }
 
-    /** Another transaction would not see the batch's writes, and would commit its own again when the handler is repeated. */
+    /**
+     * Spring calls this when a handler begins another transaction, as with REQUIRES_NEW. That fails a batch: the other
+     * transaction would not see the writes of the batch's earlier handlers, and would commit its own writes twice if
+     * the batch were repeated.
+     */
     @Override
     public void suspend() {
         if (!isBatch() || step == null) return;
@@ -252,7 +291,8 @@ final class HandlerTransaction implements TransactionSynchronization {
 
     private void leave() {
         running.remove(step.key);
-        // Revoking waits for a statement that another thread has started, so a timeout must still be able to cancel it.
+        // revoke() waits for any statement that a thread of the handler has started. The step is cleared only
+        // afterwards, so that the timeout can still cancel such a statement.
         step.connection.revoke();
         synchronized (this) {
             step = null;
@@ -260,8 +300,8 @@ final class HandlerTransaction implements TransactionSynchronization {
     }
 
     /**
-     * Spring calls this after the BEFORE_COMMIT listeners, and also before a rollback. The transaction still has its
-     * locks, so the next attempt cannot find this one running.
+     * Ends the running step. Spring calls this after the BEFORE_COMMIT listeners, and also before a rollback. The
+     * transaction still holds the message's locks, so the next attempt cannot begin while this one counts as running.
      */
     @Override
     public void beforeCompletion() {
@@ -273,7 +313,10 @@ final class HandlerTransaction implements TransactionSynchronization {
         notifyAll();
     }
 
-    /** Waits for the other thread, and abandons it at a handler's timeout (W22) or at the shutdown's (W32). */
+    /**
+     * Waits for the thread that runs the transaction. Abandons that thread when a handler exceeds its timeout (W22), or
+     * when the shutdownTimeout has passed (W32).
+     */
     private synchronized Result watch(Duration timeout, Owner owner) {
         var isInterrupted = false;
         try {

@@ -12,10 +12,13 @@ import java.util.regex.Pattern;
 /** The headers of a message, which are a JSON object. */
 final class Headers {
     private static final JsonFactory JSON = new JsonFactory();
-    /** The limit is 1 MiB of jsonb's text, in which a character can take three bytes. */
+    /** The inbox accepts headers of up to 1 MiB as jsonb's text, in which one Java character can take three bytes. */
     private static final int SAFE_LENGTH = 1024 * 1024 / 3;
 
-    /** JSON escapes. Group 1 has those that are valid, but could be mistaken for the start of an invalid one. */
+    /**
+     * Finds the JSON escapes that jsonb refuses: NUL and lone surrogates. Group 1 matches an escaped backslash and a
+     * surrogate pair, which are valid, and are matched only so that no part of them is taken for an invalid escape.
+     */
     private static final Pattern ESCAPES = Pattern.compile(
         "(\\\\\\\\|\\\\ud[89ab]\\p{XDigit}{2}\\\\ud[c-f]\\p{XDigit}{2})|\\\\u0000|\\\\ud[89a-f]\\p{XDigit}{2}",
         Pattern.CASE_INSENSITIVE);
@@ -34,7 +37,10 @@ final class Headers {
         return text.toString();
     }
 
-    /** Returns the headers unchanged if they are no object, or if they might then exceed the inbox's limit. */
+    /**
+     * Adds more headers. Returns the old ones unchanged if they are no JSON object, or if the result might exceed the
+     * inbox's limit.
+     */
     static String add(String headers, Map<String, String> more) {
         var added = write(more);
         if (headers == null) return added;
@@ -44,7 +50,10 @@ final class Headers {
         return added.substring(0, added.length() - 1) + (rest.startsWith("}") ? "" : ",") + rest;
     }
 
-    /** Has a string, a number or a boolean as text, and null for anything else. As in jsonb, the last one wins. */
+    /**
+     * Returns each header whose value is a string, a number or a boolean as text, and any other as null. If a name
+     * occurs twice, the last value wins, as in jsonb.
+     */
     static Map<String, String> read(String headers) {
         var found = new HashMap<String, String>();
         if (headers == null) return found;

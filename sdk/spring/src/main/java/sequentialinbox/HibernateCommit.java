@@ -13,8 +13,9 @@ import org.springframework.transaction.support.ResourceTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * Follows a commit into Hibernate, which runs more code after all of Spring's callbacks: a flush with the entities'
- * callbacks, its interceptor, its synchronizations, and last of all its observers.
+ * Runs {@code finish}, which calls inbox_done(), as the last thing before Hibernate's COMMIT. After all of Spring's
+ * callbacks, Hibernate still runs code of the application: a flush with the entities' callbacks, its interceptor, and
+ * its synchronizations. Its observers come last, so this class is one.
  */
 final class HibernateCommit implements TransactionObserver {
     private final SessionImplementor session;
@@ -30,7 +31,8 @@ final class HibernateCommit implements TransactionObserver {
         if (!(manager instanceof ResourceTransactionManager owner
             && TransactionSynchronizationManager.getResource(owner.getResourceFactory()) instanceof EntityManagerHolder jpa
             && jpa.getEntityManager().getDelegate() instanceof SessionImplementor session)) return null;
-        // The first synchronization hears of the commit before any callback can throw, and make Spring report a rollback.
+        // A callback that throws after the commit makes Spring report a rollback. This synchronization is Hibernate's
+        // first, so it hears of the commit before any such callback runs.
         session.getTransaction().registerSynchronization(new Synchronization() {
             @Override
             public void beforeCompletion() {}
@@ -43,7 +45,10 @@ final class HibernateCommit implements TransactionObserver {
         return new HibernateCommit(session, finish);
     }
 
-    /** Optimistic lock modes and Envers act before the commit, and caches and some listeners after it. */
+    /**
+     * Whether a handler has left Hibernate work for the commit. Optimistic lock modes and Envers act before the commit,
+     * and caches and some listeners after it. One of the registered synchronizations is our own.
+     */
     boolean hasWork() {
         var actions = session.asEventSource().getActionQueue();
         var callbacks = (SynchronizationRegistryStandardImpl) session.getTransactionCoordinator().getLocalSynchronizations();
@@ -51,7 +56,10 @@ final class HibernateCommit implements TransactionObserver {
             || callbacks.getNumberOfRegisteredSynchronizations() > 1;
     }
 
-    /** Without these, the action that each bulk update leaves does nothing. */
+    /**
+     * Each bulk update leaves an action for after the commit, which does nothing without a cache or a post-commit
+     * listener.
+     */
     private boolean hasCacheOrListener() {
         var options = session.getFactory().getSessionFactoryOptions();
         var listeners = session.getFactory().getEventEngine().getListenerRegistry();
@@ -69,7 +77,7 @@ final class HibernateCommit implements TransactionObserver {
         session.getTransactionCoordinator().addObserver(this);
     }
 
-    /** With open-in-view, the session outlives the transaction. */
+    /** Removes the observer, because with spring.jpa.open-in-view, Hibernate's session outlives the transaction. */
     void close() {
         session.getTransactionCoordinator().removeObserver(this);
     }

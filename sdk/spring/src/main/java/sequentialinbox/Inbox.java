@@ -24,7 +24,8 @@ import org.springframework.transaction.annotation.Isolation;
 import org.springframework.util.Assert;
 import org.springframework.util.StringUtils;
 
-// Comments cite rules such as W28. All clients follow these, and the repository lists them in tests/conformance/clients.md.
+// The comments of this package cite rules such as W28. The inbox's clients for all languages follow these rules, and
+// the repository lists them in tests/conformance/clients.md.
 
 /**
  * The starter's API. Inject this bean, and create a {@link Consumer}. A handler runs in a transaction of Spring's
@@ -37,8 +38,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     private static final Duration MAX_DELAY = Duration.ofDays(1000 * 360);
 
     /**
-     * A null payload is a tombstone, and a null context means unordered. The headers are a JSON object. The inbox sets
-     * {@code attempts}, the number of earlier failures, for the handler.
+     * A message, whose id deduplicates it. The messages of one context run in order, and a null context means
+     * unordered. A null payload is a tombstone. The headers are a JSON object. For the handler, the inbox sets
+     * {@code attempts} to the number of earlier failures.
      */
     public record Message(
             String id, String context, byte[] payload, String type, Long position, byte[] key, String headers,
@@ -52,13 +54,20 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
             this(id, context, payload, type, position, key, headers, 0);
         }
 
-        /** For a sequence: the record's key is the context. Without the id's header, it becomes a dead letter. */
+        /**
+         * Reads a Kafka record for a consumer that has a declared sequence. The record's key is the context, and the id
+         * is in the header that the property inbox.id-header names. Without that header, the message becomes a dead
+         * letter.
+         */
         public static Message ordered(ConsumerRecord<byte[], byte[]> record) {
             var it = KafkaRecords.read(record);
             return new Message(it.id(), it.context(), it.payload(), null, null, it.key(), it.headers());
         }
 
-        /** For a plain consumer, which only deduplicates. */
+        /**
+         * Reads a Kafka record like {@link #ordered}, but sets no context. The message is then only deduplicated, and
+         * its consumer needs no declared sequence.
+         */
         public static Message unordered(ConsumerRecord<byte[], byte[]> record) {
             var it = KafkaRecords.read(record);
             return new Message(it.id(), null, it.payload(), null, null, it.key(), it.headers());
@@ -79,7 +88,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
                 return new Message(it.id(), it.context(), m.payload, it.type(), it.position(), m.key, headers);
             } catch (Exception | StackOverflowError error) {
                 var headers = Unidentified.withError(m.headers, identifier, error);
-                return new Message(null, null, m.payload, null, null, m.key, headers); // without an id, it is a dead letter
+                // The inbox stores a message without an id as a dead letter.
+                return new Message(null, null, m.payload, null, null, m.key, headers);
             }
         }
 
@@ -132,7 +142,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     public enum Outcome {
         /** The handler's writes are committed. */
         PROCESSED,
-        /** The message is a duplicate, or stored until its turn. */
+        /** The message is a duplicate, or is stored until its turn in its context. */
         NOT_TAKEN,
         /** The message has failed, and is stored for another attempt. */
         RETRY,
@@ -147,7 +157,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
      *
      * @param maxAttempts after so many failures, a message becomes a dead letter
      * @param backoff the time until the first retry, which doubles with each failure
-     * @param lease how long a polled message waits after a crash
+     * @param lease how long a worker has a stored message to itself. If its process crashes, the message is handed out
+     *     again after this time
      * @param timeout after this time, a handler is interrupted and counts as failed; null means never. With a timeout,
      *     the handler runs in a thread of its own.
      */
@@ -227,7 +238,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         lifecycle = new WorkersLifecycle(database);
     }
 
-    /** Spring calls it for each Inbox that is a bean. */
+    /** Spring calls this for each Inbox that is a bean, also for one that the application has constructed itself. */
     @Autowired
     void configure(@Value("${inbox.workers.enabled:true}") boolean hasWorkers, BeanFactory beans) {
         lifecycle.setEnabled(hasWorkers);
@@ -283,16 +294,17 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * How many messages may share a transaction, by default 1. More are faster, but a message's failure then repeats
-         * the handlers before it. Keep 1 if a handler changes a cache or memory, which a rollback does not undo.
+         * How many messages may share a transaction, by default 1. Larger batches are faster, but if one message fails,
+         * the handlers of the messages before it are rolled back and run again. Keep 1 if a handler changes a cache or
+         * memory, which a rollback does not undo.
          */
         public Consumer withBatchSize(int batchSize) {
             return copy(it -> new Options(batchSize, it.isolation(), it.pollInterval(), it.shutdownTimeout()));
         }
 
         /**
-         * The level of the handlers' transactions, by default the connection's own. A {@code @Transactional} method that
-         * joins one cannot change it.
+         * The isolation level of the handlers' transactions, by default the connection's own. A {@code @Transactional}
+         * method that joins such a transaction cannot change its level.
          */
         public Consumer withIsolation(Isolation isolation) {
             return copy(it -> new Options(it.batchSize(), isolation, it.pollInterval(), it.shutdownTimeout()));
@@ -321,7 +333,11 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
             return new Consumer(new Calls(database, calls.consumer(), calls.policy(), options), processor.handler());
         }
 
-        /** Acknowledge the message if this returns. If it throws, repeat it before the next message. */
+        /**
+         * Runs the handler in a new transaction, unless the message is a duplicate or must wait for earlier ones. If
+         * the handler fails, the message is stored for a retry. Acknowledge the message to the broker if this returns.
+         * If this throws, the inbox may not have the message, so repeat it before the next one.
+         */
         public Outcome process(Message message) {
             var delivery = deliveryOf(message);
             var outcome = inOwnTransaction(List.of(delivery), () -> processor.process(delivery, null));
@@ -330,8 +346,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * Returns what {@link #process} would return for each message in turn, but lets several share a transaction: see
-         * {@link #withBatchSize}. Acknowledge all if this returns. If it throws, repeat all.
+         * Returns what {@link #process} would return for the messages, one after the other, but lets several share a
+         * transaction: see {@link #withBatchSize}. Acknowledge all messages if this returns. If it throws, repeat all.
          */
         public List<Outcome> processBatch(List<Message> messages) {
             var deliveries = messages.stream().map(Inbox.this::deliveryOf).toList();
@@ -377,8 +393,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * Processes stored messages in so many threads while the application runs. Retries need this too. If the inbox
-         * is not installed, the role may not poll, or another handler has this name, the application does not start.
+         * Starts this many worker threads, which process stored messages while the application runs. Without workers, a
+         * failed message is never retried. The application does not start if the inbox is not installed, if the role
+         * may not poll it, or if another handler works under this consumer's name.
          */
         public Consumer work(int concurrency) {
             Assert.isTrue(concurrency >= 1, "the concurrency must be at least 1");
@@ -421,8 +438,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     }
 
     /**
-     * Spring calls this one. It waits for the callback only for spring.lifecycle.timeout-per-shutdown-phase, and then
-     * closes the pool. A longer shutdownTimeout could no longer give messages back, so this method waits for it.
+     * Spring stops the bean with this method. It waits for the callback only for
+     * spring.lifecycle.timeout-per-shutdown-phase, and then closes the pool. Workers with a longer shutdownTimeout
+     * could then no longer give their messages back, so this method waits for those workers before it returns.
      */
     @Override
     public void stop(Runnable whenStopped) {

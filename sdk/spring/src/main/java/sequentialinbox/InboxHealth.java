@@ -13,7 +13,10 @@ import org.springframework.core.env.Environment;
 import org.springframework.core.type.AnnotationMetadata;
 import org.springframework.util.ClassUtils;
 
-/** Registers the health indicator sequentialInbox. It is a proxy, because its interface has moved in Spring Boot 4. */
+/**
+ * Registers the health indicator sequentialInbox. The indicator is a dynamic proxy, because the interface
+ * HealthIndicator is in different packages in Spring Boot 3 and 4, and the starter works with both.
+ */
 final class InboxHealth implements ImportBeanDefinitionRegistrar {
     private static final String NAME = "sequentialInboxHealthIndicator";
     private static final ClassLoader LOADER = InboxHealth.class.getClassLoader();

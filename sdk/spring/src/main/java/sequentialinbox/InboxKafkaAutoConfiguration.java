@@ -34,7 +34,10 @@ public class InboxKafkaAutoConfiguration {
         return new StartedListeners();
     }
 
-    /** The containers read bytes, and repeat a record until the listener returns. */
+    /**
+     * The factory for listeners that take one record. Its containers read bytes, and repeat a record until the listener
+     * returns.
+     */
     @Bean(defaultCandidate = false)
     @Lazy
     @ConditionalOnMissingBean(name = "inboxListeners")
@@ -42,7 +45,7 @@ public class InboxKafkaAutoConfiguration {
         return new KafkaContainers(new KafkaSettings(beans), beans.getBean(StartedListeners.class));
     }
 
-    /** The same for a listener that gets all records of a poll. */
+    /** Like inboxListeners, but for listeners that take all records of a Kafka poll as a list. */
     @Bean(defaultCandidate = false)
     @Lazy
     @ConditionalOnMissingBean(name = "inboxBatchListeners")

@@ -19,11 +19,14 @@ final class Installer {
             substring(coalesce(e.extversion, pg_get_function_sqlbody(p.oid)) FROM '[0-9.]+'), '.')::integer[]""";
     private static final String SETTINGS =
         "SELECT set_config('inbox_install.schema', ?, true), set_config('inbox_install.keep_newer', 'on', true)";
-    /** The script's first line has it. */
+    /** Finds the version of inbox.sql, which is the first number in the file. */
     private static final Pattern VERSION = Pattern.compile("[0-9.]+");
 
     private static final int ATTEMPTS = 3;
-    /** Consumers have waited during the failed attempt, and now catch up. */
+    /**
+     * The pause after an attempt that got no lock. Consumers have waited behind that attempt, and catch up in the
+     * pause.
+     */
     private static final long PAUSE_MILLIS = 5000;
 
     private Installer() {}

@@ -16,8 +16,9 @@ import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.util.ClassUtils;
 
 /**
- * Warns once of each {@code @Transactional} method that joins a handler's transaction without getting its isolation level.
- * Spring ignores that level without any event, so this listens where its interceptor looks up the annotation.
+ * Warns once of each {@code @Transactional} method that asks for an isolation level, but joins a handler's transaction
+ * that has another. Spring ignores the method's level and publishes no event, so this class wraps the source in which
+ * Spring's interceptor looks up the annotation.
  */
 final class IsolationWarnings implements TransactionAttributeSource {
     private record Join(String consumer, Method method) {}

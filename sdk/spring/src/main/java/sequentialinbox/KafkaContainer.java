@@ -4,7 +4,10 @@ import org.springframework.kafka.core.ConsumerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.ContainerProperties;
 
-/** Repeats a record until its listener returns, and tells the health indicator if it has died. */
+/**
+ * A listener container that repeats a record until its listener returns. The health indicator asks it whether it has
+ * died.
+ */
 final class KafkaContainer extends ConcurrentMessageListenerContainer<Object, Object>
         implements StartedListeners.Listener {
     private final StartedListeners started;
@@ -16,13 +19,16 @@ final class KafkaContainer extends ConcurrentMessageListenerContainer<Object, Ob
         this.started = started;
     }
 
-    /** Retry topics replace the error handler after the factory has returned the container. */
+    /**
+     * Enforces the settings that keep Spring from skipping a record. That happens at each start, because Spring's retry
+     * topics replace the error handler after the factory has returned the container.
+     */
     @Override
     @SuppressWarnings("removal")
     protected void doStart() {
         setCommonErrorHandler(new RepeatForever());
         getContainerProperties().setAsyncAcks(false);
-        // After a rollback, Spring skips a record after ten tries, whatever the error handler.
+        // With a transaction manager, Spring would skip a record after ten rollbacks, whatever the error handler.
         getContainerProperties().setKafkaAwareTransactionManager(null);
         getContainerProperties().setTransactionManager(null);
         super.doStart();
@@ -35,7 +41,10 @@ final class KafkaContainer extends ConcurrentMessageListenerContainer<Object, Ob
         super.doStop(callback, isOnPurpose);
     }
 
-    /** Spring does not call doStop() for a container that has already stopped after an error. */
+    /**
+     * Makes the health indicator forget the container. Spring does not call doStop() for one that has already stopped
+     * after an error.
+     */
     @Override
     public void destroy() {
         started.remove(this);

@@ -71,7 +71,10 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
             || AnnotatedElementUtils.hasAnnotation(listener, Async.class);
     }
 
-    /** The listener's signature decides who acknowledges. With the other mode, no offset would ever be committed. */
+    /**
+     * Chooses the acknowledgment mode by whether the listener has an Acknowledgment parameter, and not by the
+     * application's setting. In a manual mode, a listener without that parameter would never commit an offset.
+     */
     @Override
     protected void customizeContainer(
             ConcurrentMessageListenerContainer<Object, Object> container, KafkaListenerEndpoint endpoint) {

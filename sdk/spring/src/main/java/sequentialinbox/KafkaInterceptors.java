@@ -9,8 +9,11 @@ import org.springframework.kafka.listener.CompositeRecordInterceptor;
 import org.springframework.kafka.listener.RecordInterceptor;
 
 /**
- * Tells {@link Listeners} that an exception is safe in the threads of our containers. The application's interceptor runs
- * too, but cannot drop a record: like a filter, it was written for what its own deserializer returns.
+ * The interceptor of the starter's containers. It tells {@link Listeners} that the inbox may throw in the container's
+ * thread, because the record is then repeated, and tells {@link Unstored} when the listener gets new records.
+ *
+ * <p>The application's own interceptor runs too, but cannot drop a record. It was written for what the application's
+ * deserializer returns, so it might drop every record here, where all values are bytes.
  */
 @SuppressWarnings("unchecked") // an anonymous class does not inherit @SafeVarargs
 final class KafkaInterceptors implements RecordInterceptor<Object, Object>, BatchInterceptor<Object, Object> {

@@ -7,7 +7,7 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 final class KafkaRecords {
     record Fields(String id, String context, byte[] payload, byte[] key, String headers) {}
 
-    /** The property inbox.id-header. It is static, because Message.ordered() is. */
+    /** The value of the property inbox.id-header. It is static, because Message.ordered() is a static method. */
     private static volatile String idHeader = "id";
 
     private KafkaRecords() {}
@@ -26,7 +26,10 @@ final class KafkaRecords {
         return new Fields(headers.get(idHeader), context, bytes(record.value()), key, Headers.write(headers));
     }
 
-    /** Spring's default factory delivers strings, whatever the listener's signature says. */
+    /**
+     * Stops the container if a key or value is not bytes. Spring's default container factory delivers strings, whatever
+     * the listener's signature says, and after an ordinary exception it would skip every record.
+     */
     private static byte[] bytes(Object field) {
         if (field == null || field instanceof byte[]) return (byte[]) field;
         throw new Listeners.Stop("the record has a " + field.getClass().getName() + " instead of bytes", null);

@@ -8,18 +8,19 @@ import org.apache.kafka.common.errors.RebalanceInProgressException;
 import org.springframework.aop.framework.ProxyFactory;
 
 /**
- * Seeks back to the records that Spring Kafka drops in this race:
+ * Wraps a Kafka consumer, and seeks back to the records that Spring Kafka would lose in this race:
  * <ol>
- * <li>A commit of offsets meets a rebalance, so the container defers it.
+ * <li>A commit of offsets meets a rebalance, so the container defers the commit.
  * <li>The next poll returns records, and the container repeats the commit before it calls the listener.
- * <li>That commit is refused or times out. The container polls on, and no error handler gets the records.
+ * <li>That commit is refused or times out. The container polls on, and neither the listener nor an error handler gets
+ *     the records.
  * </ol>
- * Only the container's thread polls and commits.
+ * The fields need no lock, because only the container's thread polls and commits.
  */
 final class KafkaRewind implements MethodInterceptor {
     private final Consumer<?, ?> consumer;
     private boolean isCommitDeferred;
-    /** The records of step 2, until the next commit or poll. */
+    /** The records of the first poll after a deferred commit, until the next commit or poll. */
     private ConsumerRecords<?, ?> atRisk = ConsumerRecords.empty();
 
     private KafkaRewind(Consumer<?, ?> consumer) {

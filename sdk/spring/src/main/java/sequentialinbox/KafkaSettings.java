@@ -23,15 +23,18 @@ import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 
 /**
- * What our container factories inherit from the application. Its settings are meant for other listeners, so only those
- * are listed here that cannot skip or stall a record.
+ * What the starter's container factories inherit from the application. The application's settings are meant for its
+ * other listeners, and some would make a container skip records, so only the settings that are listed here are copied.
  */
 final class KafkaSettings {
     static final String BOOT_3 = "org.springframework.boot.autoconfigure.kafka.";
     static final String BOOT_4 = "org.springframework.boot.kafka.autoconfigure.";
 
     private static final String DEFAULT_FACTORY = "kafkaListenerContainerFactory";
-    /** Without an interval, one refused login or ACL stops the container for good. The application's own overrides it. */
+    /**
+     * Without an authExceptionRetryInterval, one refused login or ACL stops a container for good. The application's own
+     * interval overrides this one.
+     */
     private static final Duration AUTH_RETRY_INTERVAL = Duration.ofSeconds(1);
     private static final List<String> OF_FACTORY = List.of(
         "autoStartup", "batchMessageConverter", "changeConsumerThreadName", "concurrency", "kafkaAdmin",
@@ -44,7 +47,10 @@ final class KafkaSettings {
 
     private final BeanFactory beans;
     private final ConsumerFactory<Object, Object> consumers;
-    /** A factory with all of spring.kafka.listener.*, and with the beans that Spring Boot adds. */
+    /**
+     * A factory that Spring Boot has configured as it does its default one, with all of spring.kafka.listener.* and
+     * with the application's beans. It makes no containers: the inherited settings are copied from it.
+     */
     private final ConcurrentKafkaListenerContainerFactory<Object, Object> usual =
         new ConcurrentKafkaListenerContainerFactory<>();
 
@@ -65,7 +71,8 @@ final class KafkaSettings {
     void applyTo(ConcurrentKafkaListenerContainerFactory<Object, Object> factory) {
         factory.setConsumerFactory(consumers);
         factory.getContainerProperties().setAuthExceptionRetryInterval(AUTH_RETRY_INTERVAL);
-        copy(OF_FACTORY, new DirectFieldAccessor(usual), new BeanWrapperImpl(factory)); // it has no getters
+        // The factory has no getters for these settings, so its fields are read.
+        copy(OF_FACTORY, new DirectFieldAccessor(usual), new BeanWrapperImpl(factory));
         copy(OF_CONTAINER, new BeanWrapperImpl(usual.getContainerProperties()),
             new BeanWrapperImpl(factory.getContainerProperties()));
         factory.setRecordInterceptor(KafkaInterceptors.forRecords(
@@ -81,13 +88,16 @@ final class KafkaSettings {
         return Boolean.TRUE.equals(usual.isBatchListener());
     }
 
-    /** For a listener that acknowledges. */
+    /** The acknowledgment mode for a listener that has an Acknowledgment parameter. */
     AckMode manualAckMode() {
         var isImmediate = usual.getContainerProperties().getAckMode() == AckMode.MANUAL_IMMEDIATE;
         return isImmediate ? AckMode.MANUAL_IMMEDIATE : AckMode.MANUAL;
     }
 
-    /** Among several, it is the one that listeners get by default, which Spring Boot makes from spring.kafka.*. */
+    /**
+     * Returns the application's ConsumerFactory. If it has several and none is primary, this is the one of the default
+     * container factory, which Spring Boot makes from spring.kafka.*.
+     */
     @SuppressWarnings("unchecked") // only its settings and hooks are used
     private ConsumerFactory<Object, Object> usualConsumers() {
         var unique = beans.getBeanProvider(ConsumerFactory.class).getIfUnique();
@@ -107,14 +117,18 @@ final class KafkaSettings {
         settings.put("isolation.level", "read_committed");
         settings.putIfAbsent("auto.offset.reset", "earliest");
         var ours = new DefaultKafkaConsumerFactory<Object, Object>(settings);
-        ours.setBeanName("inboxConsumers"); // for the metrics, which one of the listeners registers
+        // Micrometer's listener, which is among those copied below, tags the consumers' metrics with this name.
+        ours.setBeanName("inboxConsumers");
         theirs.getListeners().forEach(ours::addListener);
         theirs.getPostProcessors().forEach(ours::addPostProcessor);
         ours.addPostProcessor(KafkaRewind::around);
         return ours;
     }
 
-    /** Not every version of Spring Kafka has each of them. */
+    /**
+     * Copies the settings that have a value. It skips unknown names, because not every version of Spring Kafka has them
+     * all.
+     */
     private static void copy(List<String> names, PropertyAccessor from, PropertyAccessor to) {
         for (var name : names) {
             var value = from.isReadableProperty(name) ? from.getPropertyValue(name) : null;

@@ -9,7 +9,10 @@ import java.util.Queue;
 import java.util.Set;
 import java.util.concurrent.ConcurrentLinkedQueue;
 
-/** Gives back polled messages that will not be finished. If their leases expired, that would count as a crash. */
+/**
+ * Gives back polled messages that the workers will not finish, so that they can be polled again at once. If their
+ * leases expired instead, the inbox would count that as a crash.
+ */
 final class Leases {
     private record Key(String type, String id) {
         Key(Delivery delivery) {
@@ -18,7 +21,9 @@ final class Leases {
     }
 
     private final Calls calls;
-    /** The messages to give back when an outage ends. They stay few, because no poll starts before they are given back. */
+    /**
+     * The messages to give back when an outage ends. They stay few, because no poll starts before they are given back.
+     */
     private final Queue<Delivery> owed = new ConcurrentLinkedQueue<>();
     /** The messages whose last handler has lost its connection. Guarded by this object. */
     private final Set<Key> interrupted = new LinkedHashSet<>();
@@ -36,7 +41,12 @@ final class Leases {
         }
     }
 
-    /** The inbox could not be told of the first message. If it keeps losing its connection, it may be the cause (W30). */
+    /**
+     * Deals with a worker's remaining messages after the outcome of the first one could not be recorded. After an
+     * outage, all are given back later. The first message is instead left to its lease, whose expiry counts as a crash,
+     * if the error is no outage, or if its handler has lost the connection twice in a row, because the message may be
+     * crashing the server (W30).
+     */
     void afterError(List<Delivery> deliveries, RuntimeException error, boolean hasLostConnection) {
         var first = deliveries.get(0);
         if (!Errors.isOutage(error) || (hasLostConnection && wasInterrupted(first))) {
@@ -53,12 +63,16 @@ final class Leases {
         return !interrupted.add(new Key(delivery));
     }
 
-    /** Throws while the outage lasts. */
+    /** Gives back the messages that an outage has left over. Throws while the outage lasts. */
     void giveBackOwed() {
         giveBackAll(owed);
     }
 
-    /** If a message has committed unnoticed, the next one of its run has the lease. */
+    /**
+     * The messages of one context share a lease, so giving back the first gives back the others too. But if the first
+     * has committed although its worker saw an error, the inbox ignores the call, and the next message must be given
+     * back.
+     */
     private void giveBackAll(Queue<Delivery> left) {
         while (!left.isEmpty()) {
             var first = left.element();

@@ -13,16 +13,21 @@ import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * The connection that a handler gets from JdbcTemplate and DataSourceUtils, until it is revoked. A thread that outlives
- * the handler could otherwise write after the rollback, and the pool's return to autocommit would commit that.
- * It is also revoked when the handler itself ends the transaction, because no commit guard protects the next one.
+ * A proxy for the transaction's connection, which a handler gets from JdbcTemplate and DataSourceUtils. It is revoked
+ * when the handler ends. A thread that outlives the handler could otherwise write after the rollback, and the pool
+ * would commit that write when it turns autocommit on again.
+ *
+ * <p>The proxy is also revoked if the handler itself commits or rolls back. Its further statements would otherwise run
+ * in a new transaction, in which the inbox has not taken the message.
  */
 final class LentConnection {
     private final DataSource dataSource;
     private final Session session;
     private final ConnectionHolder owner;
     private final Connection lent;
-    /** Each call holds the read lock. */
+    /**
+     * Each call of the proxy holds the read lock, so {@link #revoke} waits for running calls by taking the write lock.
+     */
     private final ReadWriteLock calls = new ReentrantReadWriteLock();
     private volatile boolean isRevoked;
 
@@ -33,7 +38,7 @@ final class LentConnection {
         lent = (Connection) proxy(Connection.class, owner.getConnection());
     }
 
-    /** Takes the place of the current transaction's connection, which its {@link Session} has got before. */
+    /** Puts a proxy in the place of the current transaction's connection. The {@link Session} keeps the real one. */
     static LentConnection lend(DataSource dataSource, Session session) {
         var owner = (ConnectionHolder) TransactionSynchronizationManager.getResource(dataSource);
         var connection = new LentConnection(dataSource, session, owner);
@@ -86,7 +91,10 @@ final class LentConnection {
         }
     }
 
-    /** A revoked connection behaves like a closed one. The pool closes its statements. */
+    /**
+     * A revoked connection or statement behaves like a closed one. Closing it does nothing: the pool closes the real
+     * statements.
+     */
     private static Object refuse(Method method) throws SQLException {
         return switch (method.getName()) {
             case "close" -> null;
@@ -96,7 +104,11 @@ final class LentConnection {
         };
     }
 
-    /** A {@code @Transactional} method that joins the transaction marks this holder if it fails. */
+    /**
+     * Spring's holder for the proxy. If a {@code @Transactional} method that has joined the transaction fails, Spring
+     * marks this holder rollback-only, so the mark is passed on to the holder that the transaction checks at its
+     * commit.
+     */
     private final class Holder extends ConnectionHolder {
         Holder() {
             super(lent, true);

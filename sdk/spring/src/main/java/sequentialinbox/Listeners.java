@@ -7,12 +7,15 @@ import org.springframework.kafka.support.KafkaUtils;
 import org.springframework.util.ClassUtils;
 
 /**
- * Protects the listeners of Spring AMQP, and Kafka listeners whose factory is not one of ours. After an exception, their
- * containers skip, drop or reorder the message, so they get none from the inbox: the call waits until the database is
- * back.
+ * Protects the listeners of Spring AMQP, and the Kafka listeners whose container factory is not the starter's. After an
+ * exception, their containers skip, drop or reorder the message. In such a listener's thread, a call of the inbox
+ * therefore does not throw, but is repeated every second until the database is back.
  */
 final class Listeners {
-    /** An Error is all that no error handler of Kafka can skip. It stops the container, which commits no further offset. */
+    /**
+     * Stops a Kafka container, which then commits no further offset. It is an Error, because Spring Kafka passes any
+     * exception to an error handler, which may skip the record.
+     */
     @SuppressWarnings("serial")
     static final class Stop extends Error {
         Stop(String reason, Throwable cause) {
@@ -23,7 +26,10 @@ final class Listeners {
     private static final long PAUSE_MILLIS = 1000;
     private static final boolean HAS_KAFKA =
         ClassUtils.isPresent("org.springframework.kafka.support.KafkaUtils", Listeners.class.getClassLoader());
-    /** Whether a caller in this thread repeats the message after an exception. */
+    /**
+     * Whether the inbox may throw in this thread, because a caller then repeats the message: either a container of the
+     * starter's factories, or {@link #withoutSkipping}.
+     */
     private static final ThreadLocal<Boolean> IS_REPEATED = ThreadLocal.withInitial(() -> false);
 
     private volatile boolean isStopping;
@@ -33,6 +39,7 @@ final class Listeners {
         IS_REPEATED.set(isRepeated);
     }
 
+    /** Whether this thread runs a Kafka listener whose container may skip the record after an exception. */
     static boolean wouldKafkaSkip() {
         return isKafkaListener() && !IS_REPEATED.get();
     }
@@ -51,9 +58,15 @@ final class Listeners {
         isClosed = true;
     }
 
+    /**
+     * Runs a call of the inbox for the message with this id. In a listener that needs protection, it repeats the call
+     * until it succeeds or the application stops.
+     */
     <T> T withoutSkipping(String id, Supplier<T> call) {
         if (IS_REPEATED.get()) return call.get();
-        setRepeated(true); // a handler that calls the inbox must get its errors
+        // If the handler itself calls the inbox, that inner call must throw instead of waiting, so that the handler
+        // fails.
+        setRepeated(true);
         var isInterrupted = false;
         try {
             while (true) {
@@ -82,7 +95,7 @@ final class Listeners {
         return HAS_KAFKA && KafkaUtils.getConsumerGroupId() != null;
     }
 
-    /** Spring AMQP does not mark its threads. */
+    /** Searches the stack for a listener container, because Spring AMQP does not mark its threads. */
     private static boolean isRabbitListener() {
         return StackWalker.getInstance().walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
             .anyMatch(it -> it.startsWith("org.springframework.amqp.") && it.contains(".listener.")));

@@ -6,9 +6,12 @@ import java.util.Set;
 import java.util.concurrent.TimeoutException;
 import java.util.stream.Stream;
 
-/** Tells a parser's complaint about the content from its other errors. */
+/** Tells a parser's complaint about the content, which no retry can cure, from its other errors. */
 final class Payloads {
-    /** Many of these are optional. The JDK's also stand for a missing field, or one of the wrong type. */
+    /**
+     * The classes of errors that mean bad content. They are given by name, because their libraries may be missing. The
+     * JDK's classes are what parsing code throws for a missing field, or for one of the wrong type.
+     */
     private static final Set<String> BAD_CONTENT = Set.of(
         "com.fasterxml.jackson.core.JacksonException",
         "com.google.gson.JsonParseException",
@@ -46,20 +49,27 @@ final class Payloads {
         }
     }
 
-    /** An unknown error is not, because a schema registry may be down. A parser can wrap that in an error of its own. */
+    /**
+     * Whether the error means bad content, so that the message becomes a dead letter. An unknown error does not,
+     * because a schema registry may be down. All causes are checked for such an outage, because a parser can wrap it in
+     * an error of its own.
+     */
     static boolean isPermanent(Throwable error) {
         var chain = Errors.chain(error);
         return Errors.decision(error).map(Inbox.Permanent.class::isInstance).orElseGet(
             () -> chain.stream().anyMatch(Payloads::isBadContent) && chain.stream().noneMatch(Payloads::isOutage));
     }
 
-    /** Kafka's deserializers give their error a cause if it comes from elsewhere. */
+    /** Kafka's SerializationException counts only without a cause. If it has one, that cause decides. */
     private static boolean isBadContent(Throwable error) {
         return Errors.isOneOf(error, BAD_CONTENT) || (error instanceof IOException && isFromParser(error))
             || (error.getCause() == null && Errors.isOneOf(error, KAFKA_ERROR));
     }
 
-    /** These parsers report bad or truncated content with IOExceptions that a network could cause too, such as EOFException. */
+    /**
+     * Whether Gson or Avro has thrown the error itself. Both report bad or truncated content with IOExceptions that a
+     * network could cause too, such as EOFException.
+     */
     private static boolean isFromParser(Throwable error) {
         return Stream.of(error.getStackTrace()).limit(1).map(StackTraceElement::getClassName)
             .anyMatch(it -> it.startsWith("com.google.gson.") || it.startsWith("org.apache.avro."));

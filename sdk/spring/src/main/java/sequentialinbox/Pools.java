@@ -8,14 +8,14 @@ import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.SingleConnectionDataSource;
 import org.springframework.util.ClassUtils;
 
-/** What JDBC cannot ask of a pool. Of real pools, it knows only HikariCP. */
+/** Operations on a connection pool for which JDBC has no interface. Of the real pools, only HikariCP is supported. */
 final class Pools {
     private static final boolean HAS_HIKARI =
         ClassUtils.isPresent("com.zaxxer.hikari.HikariDataSource", Pools.class.getClassLoader());
 
     private Pools() {}
 
-    /** Frees the place of a connection that may never return. */
+    /** Makes the pool replace a connection now, because the handler that holds it may never return it. */
     static void replace(DataSource dataSource, Connection connection) {
         var pool = hikari(dataSource);
         if (pool != null) pool.evictConnection(DataSourceUtils.getTargetConnection(connection));

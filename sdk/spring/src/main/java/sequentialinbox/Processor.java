@@ -10,9 +10,15 @@ import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.HandlerTransaction.Result;
 import sequentialinbox.Inbox.Outcome;
 
-/** Makes sure that each delivery ends up processed or stored. It throws if the inbox could not be told. */
+/**
+ * Makes sure that each delivery ends up processed or stored: it runs the handler, and records a failure or a
+ * postponement. It throws if the inbox could not record either, and the caller must then repeat the message.
+ */
 final class Processor {
-    /** A delay of 0 gives a message back. It would keep its place at the front, and starve the others (W9). */
+    /**
+     * The shortest postponement. With a delay of 0, the message would keep its place at the front of the queue, run
+     * again at once, and starve the others (W9).
+     */
     private static final Duration SHORTEST_DELAY = Duration.ofMillis(100);
     private static final int PUT_REPEATS = 20;
     private static final int PUT_REPEATS_IF_READ_ONLY = 4;
@@ -40,12 +46,12 @@ final class Processor {
         return handler;
     }
 
-    /** When all messages are due whose postponement was lengthened. */
+    /** The time by which all messages are due that a handler has postponed by less than {@link #SHORTEST_DELAY}. */
     long shortDelaysEndAt() {
         return shortDelaysEndAt;
     }
 
-    /** The owner is null outside of work. */
+    /** Processes one delivery in a transaction of its own. The owner is null unless a worker calls this. */
     Outcome process(Delivery delivery, Owner owner) {
         var span = telemetry.span(calls.consumer(), delivery);
         Outcome outcome = null;
@@ -73,7 +79,8 @@ final class Processor {
         if (!(decision.orElse(null) instanceof Inbox.Postpone request)) {
             var isToBlame = isTaken ? decision.isPresent() || !result.isOutage() : !Errors.isTransient(result.error());
             if (isToBlame && !isTaken && !delivery.isPolled() && !Errors.isInvalid(result.error())) {
-                ReflectionUtils.rethrowRuntimeException(result.error()); // a postponement would hide it (W10)
+                // This error of inbox_take may come back at each delivery, and a postponement would hide it (W10).
+                ReflectionUtils.rethrowRuntimeException(result.error());
             }
             span.fail(result.error());
             if (isToBlame && owner != null && Errors.isLostConnection(result.error())) owner.onLostConnection();
@@ -85,7 +92,7 @@ final class Processor {
         return outcome;
     }
 
-    /** Runs the deliveries in one transaction, and records nothing. */
+    /** Runs the deliveries in one transaction. If that fails, nothing is recorded, and the caller must repeat them. */
     Result transactBatch(List<Delivery> deliveries, Owner owner) {
         var spans = deliveries.stream().map(it -> telemetry.span(calls.consumer(), it)).toList();
         Result result = null;
@@ -118,7 +125,10 @@ final class Processor {
         return result;
     }
 
-    /** A put is idempotent, so it is repeated if the pool has handed out a bad connection (W29). */
+    /**
+     * Stores the message. A put is idempotent, so it is repeated on another connection if the pool has handed out one
+     * that is dead, read-only or has an outdated library (W29).
+     */
     void put(Delivery delivery) {
         var startedAt = Time.now();
         var mayWait = Calls.isLarge(List.of(delivery));
@@ -143,7 +153,10 @@ final class Processor {
         }
     }
 
-    /** A take's timeout or an outage is not the message's fault, so it uses no attempt. */
+    /**
+     * Records a failure if the message is to blame for the error. Otherwise, as after an outage or a timeout of
+     * inbox_take, it postpones the message by a second, which uses no attempt.
+     */
     private Outcome fail(Delivery delivery, Throwable error, boolean isToBlame) {
         Outcome outcome = null;
         try {
@@ -157,7 +170,8 @@ final class Processor {
 
     private Outcome recordFailure(Delivery delivery, Throwable error) {
         var isPermanent = Errors.decision(error).orElse(null) instanceof Inbox.Permanent;
-        // The SQLSTATE of a conflict would get even a permanent error retried.
+        // The inbox retries a conflict without using an attempt, so a permanent error must not pass on such an
+        // SQLSTATE.
         var sqlstate = isPermanent ? null : Errors.sqlstateToRecord(error).orElse(null);
         var maxAttempts = isPermanent ? 1 : calls.policy().maxAttempts();
         var report = Errors.report(error);

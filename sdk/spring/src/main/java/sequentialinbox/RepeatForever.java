@@ -13,7 +13,10 @@ import org.springframework.kafka.listener.ListenerUtils;
 import org.springframework.kafka.listener.MessageListenerContainer;
 import org.springframework.util.backoff.FixedBackOff;
 
-/** Repeats what a listener has failed on every second, whatever the error. */
+/**
+ * The error handler of the starter's Kafka containers. After any exception of a listener, it repeats the records every
+ * second, and never skips one.
+ */
 final class RepeatForever extends DefaultErrorHandler {
     private static final long PAUSE_MILLIS = 1000;
 
@@ -25,8 +28,8 @@ final class RepeatForever extends DefaultErrorHandler {
     }
 
     /**
-     * Repeats the whole poll. For a BatchListenerFailedException, Spring would commit the offsets before the record that
-     * it names, although their transaction may have been rolled back.
+     * Repeats all records of a batch listener's poll. For a BatchListenerFailedException, Spring would instead commit
+     * the offsets before the record that the exception names, although their transaction may have been rolled back.
      */
     @Override
     public void handleBatch(

@@ -11,11 +11,15 @@ import java.util.concurrent.ScheduledExecutorService;
 import sequentialinbox.Inbox.Message;
 
 /**
- * The messages whose handlers run in this process. A handler can outlive its session, and its message is then taken
- * again. If it were started again, one message that hangs would occupy every worker.
+ * The messages whose handlers are running in this process (W21). If the server ends a handler's session, the handler
+ * can go on running while the inbox hands out its message again. If that message were started again each time, one
+ * handler that hangs would come to occupy every worker. This class also logs each handler that outlives its lease.
  */
 final class RunningHandlers {
-    /** In a sequence with declared types, two messages can have the same id. */
+    /**
+     * Identifies a message. The place is its database. The type is needed because in a sequence with declared types,
+     * two messages can have the same id.
+     */
     record Key(String place, String consumer, String type, String id) {}
 
     private record Run(Thread thread, long startedAt, Duration lease, boolean isReported) {
@@ -31,7 +35,7 @@ final class RunningHandlers {
     private final Map<Key, Run> runs = new ConcurrentHashMap<>();
     private ScheduledExecutorService watch;
 
-    /** Throws if the message is still running. */
+    /** Notes that this thread begins to handle the message. Throws if an earlier attempt at it is still running. */
     Key add(String place, Calls calls, Message message) {
         var key = new Key(place, calls.consumer(), message.type(), message.id());
         var earlier = runs.putIfAbsent(key, new Run(Thread.currentThread(), Time.now(), calls.policy().lease(), false));

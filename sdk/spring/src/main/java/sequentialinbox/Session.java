@@ -16,10 +16,11 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
 /**
- * The connection of one of our transactions, and the deadline of its statements (W28). The deadline is the socket's read
- * timeout, which costs neither a thread nor a round trip. When it passes, the driver closes the connection.
+ * The connection of one of the starter's transactions, and the deadline of its statements, which detects a dead
+ * connection (W28). The deadline is the socket's read timeout, which costs neither a thread nor a round trip. When it
+ * passes, the driver closes the connection.
  *
- * <p>A COMMIT is never cancelled, because it would stop waiting for the standby and report success (W40).
+ * <p>A COMMIT is never cancelled, because it would stop waiting for the synchronous standby and report success (W40).
  */
 final class Session implements TransactionSynchronization {
     static final Duration DEADLINE = Duration.ofSeconds(10);
@@ -28,17 +29,19 @@ final class Session implements TransactionSynchronization {
     private final CommitTrials commits;
     private Connection connection;
     private BaseConnection driver;
-    /** The application's own timeout. As in JDBC, 0 means none. */
+    /** The network timeout that the application has set on the connection. As in JDBC, 0 means none. */
     private int usualMillis;
     private boolean willCommit;
+    /** Whether {@link #expectCommit} has been called. */
     private boolean isReplicated;
-    /** Null unless the last statement may rightly wait. */
+    /** The longer deadline of the last statement, if that had a reason to wait. Otherwise it is null. */
     private Patience.Wait wait;
     private long timesOutAt;
     private SQLException lostCommit;
-    /** Null until a commit has returned. */
+    /** The answer of {@link #hasCommitted()}, or null until a commit has returned. */
     private Boolean hasCommitted;
-    // This object guards these fields, because abort() must hit neither the connection's next user nor a COMMIT.
+    // The following two fields change only under this object's lock. abort() reads them from another thread, and must
+    // neither close a connection that the pool has lent to its next user, nor cancel a COMMIT.
     private boolean isOurs;
     private boolean isCommitting;
 
@@ -47,7 +50,7 @@ final class Session implements TransactionSynchronization {
         this.commits = commits;
     }
 
-    /** Call it first in the transaction. */
+    /** Takes over the current transaction's connection. Call it before the transaction's first statement. */
     synchronized void begin() {
         connection = DataSourceUtils.getConnection(dataSource);
         try {
@@ -59,7 +62,8 @@ final class Session implements TransactionSynchronization {
         isOurs = true;
         TransactionSynchronizationManager.registerSynchronization(this);
         limit(DEADLINE);
-        // An open transaction becomes ours, because a DataSource may begin each one, say to set a tenant.
+        // A connection with an open transaction is accepted, because a DataSource may begin each transaction itself,
+        // for example to set a tenant.
         if (!isInTransaction() && !hasEnded()) throw discard("the pool has handed out a connection in a failed transaction");
     }
 
@@ -70,13 +74,16 @@ final class Session implements TransactionSynchronization {
         setTimeout(deadline, usualMillis);
     }
 
-    /** The next statement may rightly wait. */
+    /** Gives a longer deadline to the next statement, which can have a good reason to wait, such as a lock. */
     void allow(Patience.Wait allowed) {
         limit(allowed.deadline());
         wait = allowed;
     }
 
-    /** The next statement is a COMMIT that a standby may have to confirm. A shorter socketTimeout would pile those up. */
+    /**
+     * Prepares for a COMMIT that a synchronous standby may have to confirm. The application's socketTimeout does not
+     * apply to it, because each COMMIT that is given up leaves a waiting session in the server.
+     */
     void expectCommit(Duration lease) {
         commits.take(this);
         isReplicated = true;
@@ -98,31 +105,40 @@ final class Session implements TransactionSynchronization {
         }
     }
 
-    /** False after an SQL error, and after a ROLLBACK. The server reports that with each answer. */
+    /**
+     * Whether the transaction is open and healthy, which it is not after an SQL error or a ROLLBACK. This needs no
+     * round trip, because the server reports the state with each answer.
+     */
     boolean isInTransaction() {
         return driver.getTransactionState() == TransactionState.OPEN;
     }
 
-    /** After an SQL error, it has not ended yet, and a savepoint can still save it. */
+    /**
+     * Whether the transaction has been committed or rolled back. After an SQL error it has not ended yet, and a
+     * rollback to a savepoint can still save it.
+     */
     boolean hasEnded() {
         return driver.getTransactionState() == TransactionState.IDLE;
     }
 
     /**
-     * After {@link #expectCommit}, a listener may have swallowed an SQL error. COMMIT would roll back, and report success.
-     * Before that, inbox_done() is still to come, which names the error and keeps the connection.
+     * Throws if a transaction listener of the application has swallowed an SQL error since {@link #expectCommit}.
+     * COMMIT would then roll back, and report success. An earlier error needs no check here, because it makes
+     * inbox_done() fail, which keeps the connection usable.
      */
     synchronized void checkCanCommit() {
         if (isReplicated && !isInTransaction()) throw discard("the transaction has failed or ended before its COMMIT");
     }
 
     /**
-     * Whether the commit that has just returned has ended the transaction. A wrapper of the connection can ignore it, or
-     * only release a savepoint. The first answer stays, because a callback's query can begin another transaction.
+     * Whether the commit that has just returned has really ended the transaction. A wrapper of the connection can
+     * ignore a commit, or only release a savepoint. The first answer is kept, because a query in a callback after the
+     * commit can begin another transaction.
      */
     boolean hasCommitted() {
         try {
-            // If JPA has released the connection, the driver's state is that of its next user.
+            // If JPA has already returned the connection to the pool, it counts as closed, and the driver's state is
+            // that of its next user.
             if (hasCommitted == null) hasCommitted = hasEnded() || connection.isClosed();
         } catch (SQLException error) {
             hasCommitted = false;
@@ -130,19 +146,25 @@ final class Session implements TransactionSynchronization {
         return hasCommitted;
     }
 
-    /** Returns the error of a lost connection, so that the caller goes on with another one. */
+    /**
+     * Closes the connection. Returns an error that looks like a lost connection, so that the caller goes on with
+     * another one.
+     */
     private RuntimeException discard(String reason) {
         close();
         Pools.replace(dataSource, connection);
         return new DataAccessResourceFailureException(reason, new SQLException(reason, "08003"));
     }
 
-    /** Costs a round trip. */
+    /** Returns the transaction's isolation level, which costs a round trip. */
     int isolation() throws SQLException {
         return connection.getTransactionIsolation();
     }
 
-    /** After a missed deadline, the connection is closed, but its statement would go on waiting for a lock. */
+    /**
+     * Call it when the transaction has failed. After a missed deadline, the driver has closed the connection, but the
+     * statement would go on waiting for its lock in the server, so this cancels it.
+     */
     synchronized void afterFailure(Throwable error) {
         if (lostCommit != null) error.addSuppressed(lostCommit);
         if (driver == null || !Errors.isSilence(error) || !driver.getQueryExecutor().isClosed()) return;
@@ -151,7 +173,10 @@ final class Session implements TransactionSynchronization {
         if (!isCommitting) Threads.POOL.execute(this::cancel);
     }
 
-    /** Ends the transaction from another thread. The server notices a closed socket only between statements. */
+    /**
+     * Ends the transaction from another thread. It also cancels the running statement, because the server notices a
+     * closed socket only between statements.
+     */
     synchronized void abort() {
         if (!isOurs) return;
         if (!isCommitting) cancel();
@@ -167,14 +192,19 @@ final class Session implements TransactionSynchronization {
         }
     }
 
-    /** A session of a demoted primary, or with an old library, looks healthy, but our calls need a new one (W24). */
+    /**
+     * Closes the connection if the error shows that it leads to a demoted primary, or that its session has loaded an
+     * old library of the extension. The pool would take it for healthy, but only a new connection can succeed (W24).
+     */
     void closeIfOutdated(RuntimeException error) {
         if (Errors.hasSqlstate(error, Errors.READ_ONLY) || Errors.hasOutdatedLibrary(error)) close();
     }
 
     /**
-     * If a handler has left a COPY unfinished, the driver would let each later statement wait for it for ever, also a
-     * rollback. Only an interrupt shows that wait. Inside a transaction, processNotifies() does nothing else.
+     * Closes the connection if a handler has left a COPY unfinished. The driver would let each later statement, even a
+     * rollback, wait for that COPY for ever. The driver has no method that tells, so this provokes the wait with the
+     * thread's interrupt flag set, which makes it throw at once. It uses processNotifies() for that, which does nothing
+     * else inside a transaction.
      */
     void closeIfInCopy() {
         if (hasEnded()) return;
@@ -190,12 +220,15 @@ final class Session implements TransactionSynchronization {
         }
     }
 
-    /** The pool drops the connection when the rollback fails. */
+    /** Closes the socket. The rollback then fails, which makes the pool drop the connection. */
     private void close() {
         driver.getQueryExecutor().abort();
     }
 
-    /** The application's callbacks after the commit get its own timeout back. */
+    /**
+     * This synchronization runs first, so that the application's callbacks after the commit have its usual network
+     * timeout again.
+     */
     @Override
     public int getOrder() {
         return HIGHEST_PRECEDENCE;
@@ -217,11 +250,16 @@ final class Session implements TransactionSynchronization {
     public void afterCommit() {
         if (!hasCommitted()) throw discard("COMMIT has not committed: the DataSource must not wrap it in a transaction");
         if (isReplicated) commits.onSuccess();
-        commits.release(this); // the application's callbacks may call the inbox
+        // If this COMMIT was the one that others wait for, release them now: the application's callbacks may call the
+        // inbox.
+        commits.release(this);
         afterCompletion(STATUS_COMMITTED);
     }
 
-    /** If COMMIT or a call just before it loses the connection, Spring tries a rollback, and throws only that one's error. */
+    /**
+     * Restores the connection's network timeout, and notes whether the connection was lost during the commit. Spring
+     * would hide that: it tries a rollback, and throws only the rollback's error.
+     */
     @Override
     public synchronized void afterCompletion(int status) {
         if (!isOurs) return;
@@ -231,14 +269,19 @@ final class Session implements TransactionSynchronization {
         } else if (isCommitting && status != STATUS_COMMITTED) {
             rollBackFailedCommit();
         }
-        setTimeout(null, usualMillis); // not every pool does that
+        // Not every pool restores the network timeout by itself.
+        setTimeout(null, usualMillis);
         isOurs = false;
     }
 
-    /** Pgpool-II refuses the next BEGIN until it has seen a ROLLBACK. The driver's rollback() would send none by now. */
+    /**
+     * After a failed COMMIT, Pgpool-II refuses the next BEGIN until it has seen a ROLLBACK. The driver's rollback()
+     * would send none, because it knows that the transaction has ended.
+     */
     private void rollBackFailedCommit() {
         try {
-            if (connection.isClosed()) return; // JPA may have released it, and its next user may have begun a transaction
+            // JPA may have returned the connection to the pool, and its next user may have begun a transaction.
+            if (connection.isClosed()) return;
             setTimeout(DEADLINE, usualMillis);
             driver.execSQLUpdate("ROLLBACK");
         } catch (SQLException error) {

@@ -8,13 +8,16 @@ import java.util.function.Supplier;
 import sequentialinbox.Inbox.Outcome;
 
 /**
- * The observation of one attempt. Its handler can run in another thread than the one that ends it. No method throws.
+ * The Micrometer observation of one attempt at a message, which becomes a span and a timer. The message's handler can
+ * run in another thread than the one that ends the observation. No method throws.
  */
 final class Span {
     static final String NAME = "messaging.process.duration";
     static final Span NONE = new Span(Observation.NOOP);
 
-    /** Stands in for the real error, whose text and stack trace a tracer would export. */
+    /**
+     * Stands in for the real error, whose text and stack trace a tracer would export, and which can quote the payload.
+     */
     @SuppressWarnings("serial")
     private static final class Failure extends RuntimeException {
         Failure() {
@@ -31,7 +34,9 @@ final class Span {
         this.observation = observation;
     }
 
-    /** Starts it if necessary, and makes it current in this thread until the result is run. */
+    /**
+     * Starts the observation if necessary, and makes it this thread's current one until the returned Runnable is run.
+     */
     Runnable enter() {
         if (observation.isNoop()) return () -> {};
         var scope = guarded(() -> start().openScope(), Observation.Scope.NOOP);
@@ -42,12 +47,15 @@ final class Span {
         if (!observation.isNoop()) error = cause;
     }
 
-    /** Null means that the call has thrown. */
+    /** Ends the observation. A null outcome means that the call has thrown. */
     void end(Outcome outcome) {
         if (!observation.isNoop()) stop(NAME, outcome == null ? "error" : outcome.name().toLowerCase(Locale.ROOT));
     }
 
-    /** For a batch that was rolled back. Under another name, its handlers' runs do not count as attempts. */
+    /**
+     * Ends the observation of a message whose batch was rolled back. It gets another name, so that this call of the
+     * handler does not count as an attempt.
+     */
     void endAsRepeated() {
         if (!observation.isNoop() && hasStarted()) stop("inbox.repeated.duration", "repeated");
     }

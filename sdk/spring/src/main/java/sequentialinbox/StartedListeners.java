@@ -4,7 +4,10 @@ import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
 
-/** The listeners that should be running. It names no class of Kafka, because the health indicator loads it. */
+/**
+ * The Kafka listeners that should be running, for the health indicator. This class names no class of Kafka, because the
+ * indicator also loads it in applications that have no Kafka.
+ */
 final class StartedListeners {
     interface Listener {
         String name();

@@ -17,7 +17,10 @@ import org.springframework.util.ClassUtils;
 import org.springframework.util.function.SingletonSupplier;
 import sequentialinbox.Inbox.Message;
 
-/** Observes attempts, and keeps traces in stored messages, if the application has the beans for that. */
+/**
+ * Observes each attempt at a message, and keeps the trace context in stored messages, if the application has
+ * Micrometer's beans.
+ */
 final class Telemetry {
     /** The current span, as the headers that would propagate it. */
     private record Current(String traceId, Map<String, String> headers) {}
@@ -38,7 +41,10 @@ final class Telemetry {
         if (HAS_TRACING) tracer = SingletonSupplier.of(() -> Tracing.of(beans));
     }
 
-    /** Adds the current trace context to headers that have none. Without an id, the headers identify the message. */
+    /**
+     * Returns the message's headers, with the current trace context if they have none. A message without an id gets
+     * none, because the inbox recognizes its redelivery by its content and headers.
+     */
     String headersToStore(Message message) {
         return guarded(() -> {
             var current = tracer.get().get();
@@ -48,7 +54,10 @@ final class Telemetry {
         }, message.headers());
     }
 
-    /** Call it in the caller's thread, which has the parent. The span has not started yet. */
+    /**
+     * Returns a span that has not started yet. Call it in the thread that has called the inbox, which has the parent
+     * span.
+     */
     Span span(String consumer, Delivery delivery) {
         return guarded(() -> {
             if (registry.get().isNoop()) return Span.NONE;
@@ -65,7 +74,11 @@ final class Telemetry {
         }, Span.NONE);
     }
 
-    /** A consumer's span gets its parent only from headers. It is the current span, unless the message names another trace. */
+    /**
+     * Returns the headers from which Micrometer reads the span's parent, because a consumer's span gets its parent in
+     * no other way. For a message from the broker, the parent is this thread's current span, unless the message names
+     * another trace.
+     */
     private Map<String, String> carrier(Delivery delivery) {
         var headers = new HashMap<String, String>();
         guarded(() -> Headers.read(delivery.message().headers()).forEach((name, value) -> headers.put(lower(name), value)));

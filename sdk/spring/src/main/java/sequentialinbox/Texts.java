@@ -6,19 +6,25 @@ import java.util.Arrays;
 import java.util.HexFormat;
 import java.util.stream.Collectors;
 
-/** Makes text that PostgreSQL accepts. It refuses NUL, and the driver turns a lone surrogate into a question mark. */
+/**
+ * Makes text that PostgreSQL can store. The server refuses NUL, and the driver turns a lone surrogate into a question
+ * mark.
+ */
 final class Texts {
     private static final HexFormat HEX = HexFormat.of();
 
     private Texts() {}
 
-    /** Returns valid text as it is, and other text in hexadecimal. A replacement would merge different ids. */
+    /**
+     * Converts an id, a context or a type. Valid text stays as it is, and other text is written in hexadecimal, because
+     * replacing the invalid characters could make different ids equal.
+     */
     static String key(String text) {
         if (text == null || isValid(text)) return text;
         return text.codePoints().mapToObj(it -> HEX.formatHex(utf8(it))).collect(Collectors.joining("", "\\x", ""));
     }
 
-    /** The same for bytes that should be UTF-8. */
+    /** Returns the bytes as text if they are UTF-8 without NUL, and otherwise in hexadecimal. */
     static String key(byte[] bytes) {
         var text = new String(bytes, UTF_8);
         var isText = text.indexOf(0) < 0 && Arrays.equals(text.getBytes(UTF_8), bytes);
@@ -32,7 +38,7 @@ final class Texts {
         return new String(characters, 0, characters.length);
     }
 
-    /** Escapes all but ASCII, which each database encoding has. */
+    /** Escapes all characters but those of ASCII, which every database encoding has. */
     static String ascii(String text) {
         return text.chars().mapToObj(it -> it < 128 ? Character.toString(it) : "\\u%04x".formatted(it))
             .collect(Collectors.joining());

@@ -5,7 +5,9 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadFactory;
 import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 
-/** Threads that do not keep the JVM alive, because an abandoned handler may never end. */
+/**
+ * Daemon threads, which do not keep the JVM alive, because a handler that was abandoned at its timeout may never end.
+ */
 final class Threads {
     static final Executor POOL = Executors.newCachedThreadPool(daemons("inbox-handler-"));
 

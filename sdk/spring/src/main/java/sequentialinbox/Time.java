@@ -1,6 +1,9 @@
 package sequentialinbox;
 
-/** A clock that is never set back. It counts milliseconds, because 1,000 years do not fit into a long as nanoseconds. */
+/**
+ * A clock that is never set back. It counts milliseconds, because the longest delay, 1,000 years, does not fit into a
+ * long as nanoseconds.
+ */
 final class Time {
     private Time() {}
 

@@ -17,8 +17,9 @@ import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import org.springframework.util.ClassUtils;
 
 /**
- * Finds the transaction manager of a database. With spring.kafka.producer.transaction-id-prefix, Kafka has one too, and
- * if Spring Boot creates that one first, it creates none for the database.
+ * Finds the transaction manager of a database, or creates one. The application's only manager need not be the right
+ * one: with spring.kafka.producer.transaction-id-prefix, Kafka has a manager too, and if Spring Boot creates that one
+ * first, it creates none for the database.
  */
 final class TransactionManagers {
     private static final ClassLoader LOADER = TransactionManagers.class.getClassLoader();
@@ -30,7 +31,8 @@ final class TransactionManagers {
     static AbstractPlatformTransactionManager find(DataSource dataSource, ListableBeanFactory beans) {
         var managers = beans.getBeanProvider(PlatformTransactionManager.class);
         var primary = managers.getIfUnique();
-        // JdbcTemplate joins a transaction of JPA, but JPA does not join one of JDBC.
+        // The primary manager comes first, and then JPA's: JdbcTemplate joins a transaction of JPA, but JPA does not
+        // join one of JDBC.
         var preference = Comparator.<PlatformTransactionManager, Boolean>comparing(it -> it != primary)
             .thenComparing(it -> it instanceof DataSourceTransactionManager);
         return managers.orderedStream().sorted(preference)
@@ -57,7 +59,10 @@ final class TransactionManagers {
         return managed != null && isSame(managed, dataSource);
     }
 
-    /** The managers of JDBC, JPA and Hibernate all have this property, but no interface for it. */
+    /**
+     * Reads the property dataSource by reflection. The managers of JDBC, JPA and Hibernate all have it, but share no
+     * interface for it.
+     */
     private static DataSource dataSourceOf(Object manager) {
         var properties = manager == null ? null : new BeanWrapperImpl(manager);
         return properties != null && properties.isReadableProperty("dataSource")
@@ -69,7 +74,10 @@ final class TransactionManagers {
             == TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(other));
     }
 
-    /** Beside a manager that we do not know, such as JTA's, a handler's writes could escape the transaction. */
+    /**
+     * Creates a manager for a database that has none. It throws if the application has any manager other than Kafka's,
+     * such as JTA's, because a handler's writes could then go through that one, outside the inbox's transaction.
+     */
     private static AbstractPlatformTransactionManager create(DataSource dataSource, ListableBeanFactory beans) {
         beans.getBeansOfType(PlatformTransactionManager.class).forEach((name, manager) -> {
             if (manager.getClass().getName().startsWith("org.springframework.kafka.")) return;

@@ -10,8 +10,9 @@ import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 
 /**
- * Runs work in a new transaction, as {@code @Transactional(propagation = REQUIRES_NEW)} would. With a
- * TransactionTemplate, a handler's {@code currentTransactionStatus()} would be that of the caller.
+ * Runs work in a new transaction, as {@code @Transactional(propagation = REQUIRES_NEW)} would. It uses Spring's
+ * interceptor, because with a TransactionTemplate, a handler that calls {@code currentTransactionStatus()} would get
+ * the status of the caller's transaction.
  */
 final class TransactionRunner {
     interface Work {

@@ -19,13 +19,19 @@ import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 import sequentialinbox.Inbox.Outcome;
 
 /**
- * One call of {@link Inbox.Consumer#work}: a thread that polls, and a pool of threads for the handlers. It can be started
- * once.
+ * The workers of one call of {@link Inbox.Consumer#work}: a thread that polls the inbox for stored messages, and a pool
+ * of threads for the handlers. An instance can be started only once, so a restart uses its {@link #successor}.
  */
 final class Workers {
-    /** A poll skips a context that the broker's reader has locked for a moment, so an empty one proves little (W19). */
+    /**
+     * The first wait after an empty poll is short. A poll skips a context that the thread which reads from the broker
+     * has locked for a moment, so messages may be due although it has returned none (W19).
+     */
     private static final long FIRST_WAIT_MILLIS = 10;
-    /** Without runs, one busy context would need a poll for each message. */
+    /**
+     * A poll may return at least this many messages of one context. Otherwise a busy context would need a poll for each
+     * message.
+     */
     private static final int MIN_PER_CONTEXT = 4;
 
     private final Processor processor;
@@ -81,7 +87,10 @@ final class Workers {
         Gate.OF_PROCESS.wake();
     }
 
-    /** After the deadline for shutdown, it waits only as long as a reachable database needs to take the messages back. */
+    /**
+     * Waits until the workers have ended. Once the shutdownTimeout has passed, it waits only for the time that a
+     * reachable database needs to take their messages back.
+     */
     void join() throws InterruptedException {
         if (poller == null) return;
         poller.join(hasDeadline() ? Math.max(1, cancelsAt + Session.DEADLINE.toMillis() - Time.now()) : 0);
@@ -91,7 +100,11 @@ final class Workers {
         return cancelsAt != Long.MAX_VALUE;
     }
 
-    /** The other threads may be waiting for the connections that overdue handlers hold (W33). */
+    /**
+     * The workers are stuck if all of them run handlers that have outlived their leases. They are also stuck if some
+     * do, and no message has finished for a lease, because the others may be waiting for those handlers' connections
+     * (W33).
+     */
     boolean isAlive() {
         var overdue = shares.stream().filter(Share::hasOutlivedLease).count();
         var isStalled = Time.since(lastFinishedAt) > calls.policy().lease().toMillis();
@@ -102,7 +115,10 @@ final class Workers {
         if (wakeUp.availablePermits() == 0) wakeUp.release();
     }
 
-    /** The broker's reader has had outcomes other than PROCESSED, which can mean new work. It may have to wait here. */
+    /**
+     * The thread that reads from the broker calls this after outcomes other than PROCESSED, which can mean newly stored
+     * messages. If the workers are clearing a backlog, that thread waits here for a moment, so that they can catch up.
+     */
     void onUnprocessed(int notTaken) {
         if (waitMillis > 1000) wake();
         if (notTaken > 0) backpressure.yieldFor(notTaken);
@@ -152,7 +168,10 @@ final class Workers {
         waitMillis = isWoken ? FIRST_WAIT_MILLIS : Math.min(2 * waitMillis, longest);
     }
 
-    /** Polls for the idle threads. Returns whether more may be due, which is not so after a single context (W19). */
+    /**
+     * Polls messages for the idle threads, and starts them. Returns whether more may be due. That is not so if all
+     * messages belong to one context, because the poll would have included any other context that was due (W19).
+     */
     private boolean dispatch(ExecutorService handlers) throws InterruptedException {
         var due = Gate.OF_PROCESS.poll(this::poll, leases::giveBack, calls.policy().lease(), this::isWanted);
         wasAnyDue = !due.isEmpty();
@@ -177,7 +196,10 @@ final class Workers {
         return isWanted() ? calls.poll(count, Math.max(perThread, MIN_PER_CONTEXT)) : List.of();
     }
 
-    /** Gives each context's run, whose rows are adjacent, to the thread that has the least so far (W38). */
+    /**
+     * Divides the polled messages among the threads (W38). The messages of one context are adjacent, and must run in
+     * order, so they go together to the thread that has the fewest so far.
+     */
     private static List<List<Delivery>> spread(List<Delivery> due, int threads) {
         var lists = new PriorityQueue<List<Delivery>>(Comparator.comparingInt(List::size));
         var start = 0;
@@ -194,7 +216,10 @@ final class Workers {
 
     /** The messages of a poll that one thread processes. */
     private final class Share implements Runnable, HandlerTransaction.Owner {
-        /** After this time, other threads should get what it has not started. */
+        /**
+         * After this time, the thread gives back the messages that it has not started, so that other threads can get
+         * them.
+         */
         private static final long MAX_MILLIS = 1000;
 
         private final Batches batches = new Batches(processor, size, this);
@@ -222,7 +247,8 @@ final class Workers {
             var until = Time.now() + MAX_MILLIS;
             try {
                 while (!rest.isEmpty() && isWanted() && Time.now() <= until) {
-                    // If a slow batch that has failed were given back, its bad message might never run by itself.
+                    // A failed batch restarts the time. If a slow one were given back, the next poll could form the
+                    // same batch, and its bad message might never run by itself.
                     if (!processNext()) until = Time.now() + MAX_MILLIS;
                 }
             } catch (CancellationException cancelled) {
@@ -234,14 +260,18 @@ final class Workers {
             leases.giveBack(rest);
         }
 
-        /** Returns whether it has finished a message. */
+        /**
+         * Runs the next transaction. Returns false if that was a batch which has failed, and has thus finished no
+         * message.
+         */
         private boolean processNext() {
             var outcomes = batches.processNext(rest);
             if (outcomes.isEmpty()) return false;
             var finished = List.copyOf(rest.subList(0, outcomes.size()));
             rest.subList(0, outcomes.size()).clear();
             for (int i = 0; i < finished.size(); i++) {
-                // A failure ends the lease of its whole context, so the rest of that run is no longer ours.
+                // A failure ends the lease of all polled messages of its context, so this thread must not run the
+                // others.
                 var isFailure = outcomes.get(i) != Outcome.PROCESSED && outcomes.get(i) != Outcome.NOT_TAKEN;
                 if (isFailure) rest.removeIf(finished.get(i)::isInContextOf);
             }

@@ -17,7 +17,10 @@ import org.springframework.util.ReflectionUtils;
 
 /** Starts and stops the workers of all consumers with the application. */
 final class WorkersLifecycle {
-    /** An application can have several Inbox objects for one database. */
+    /**
+     * The instances that are running. An application can have several Inbox objects for one database, and a consumer's
+     * name must have the same handler in all of them.
+     */
     private static final Set<WorkersLifecycle> RUNNING = ConcurrentHashMap.newKeySet();
 
     private final Database database;
@@ -57,7 +60,7 @@ final class WorkersLifecycle {
         started().forEach(it -> it.start(this::reportBroken));
     }
 
-    /** Two handlers under one name would each poll the other's messages. */
+    /** Throws if another handler works under this consumer's name, because each would poll the other's messages. */
     private void checkOnlyHandler(Processor processor) {
         var name = processor.calls().consumer();
         var others = RUNNING.stream().filter(it -> it.database.isSameInbox(database));
@@ -67,7 +70,10 @@ final class WorkersLifecycle {
             + " name, or use one handler that dispatches by the message's type");
     }
 
-    /** Each evaluation of a lambda makes a new object, which is the same handler if its fields are the same. */
+    /**
+     * Each evaluation of a lambda can make a new object. Two of them count as the same handler if they have the same
+     * class, and have captured equal values.
+     */
     private static boolean isSame(Inbox.Handler one, Inbox.Handler other) {
         if (one.equals(other)) return true;
         var type = one.getClass();
@@ -118,7 +124,10 @@ final class WorkersLifecycle {
         return all.stream().filter(it -> it.consumer().equals(consumer));
     }
 
-    /** A handler that postpones by 0 has asked for its message at once, so this waits for that one. */
+    /**
+     * Processes stored messages in this thread until none is due. A handler that postpones its message by 0 wants it
+     * again at once, but the shortest delay is 100 ms, so this also waits for such messages.
+     */
     void drain(Processor processor) {
         try {
             while (true) {
@@ -145,7 +154,10 @@ final class WorkersLifecycle {
         }
     }
 
-    /** Nothing is retried any more, so the application needs a restart, although its other threads go on. */
+    /**
+     * The thread that polls has died, so no message is retried any more. The application's other threads go on, so its
+     * liveness state must ask for the restart.
+     */
     private void reportBroken(Thread poller, Throwable error) {
         log.error("the workers of {} have stopped", poller.getName(), error);
         AvailabilityChangeEvent.publish(events, error, LivenessState.BROKEN);
