@@ -7,14 +7,16 @@ use tracing::warn;
 
 use crate::error::Error;
 
-/// How long the server may take for a statement that waits for no handler (W28).
+/// How long the server may take for one of the client's own statements, such as BEGIN, that never has to wait for a
+/// handler's locks (W28).
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
 
-/// A limit runs down in these steps, so a stall uses up only one of them.
+/// A time limit is counted down in steps of this length. If the process stalls, however long, that uses up only one
+/// step.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Limits how long a future may wait and run. If its last step was stalled, it gets one more, because
-/// its answer may have arrived without anybody having read it.
+/// Limits how long a future may wait and run. If the process was stalled during the last step, the future gets one more
+/// step, because its answer may have arrived in the meantime and not have been read yet.
 pub(crate) async fn timeout<T>(
     limit: Duration,
     future: impl Future<Output = T>,
@@ -40,8 +42,9 @@ pub(crate) async fn timeout<T>(
     }
 }
 
-/// Gives up on a statement of the client at the limit, because a connection can fall silent, as behind
-/// a proxy after a failover. The server may still be running the statement.
+/// Runs one of the client's own statements, and returns `Error::silent` if it has no answer within the limit. A
+/// connection can fall *silent*: it stays open, but never answers, as behind a proxy after a failover. After this
+/// error, the server may still be running the statement.
 pub(crate) async fn within<T>(
     limit: Duration,
     statement: impl Future<Output = Result<T, Error>>,

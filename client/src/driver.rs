@@ -14,8 +14,8 @@ pub(crate) mod sync;
 #[cfg(feature = "tokio-postgres")]
 mod tokio_postgres;
 
-/// Fails if the transaction has been aborted or ended. COMMIT alone would not: it rolls back an
-/// aborted transaction and reports no error.
+/// A statement that fails if the transaction has been aborted or ended. It runs before COMMIT, because COMMIT itself
+/// rolls back an aborted transaction and reports no error.
 pub(crate) const CHECK_TRANSACTION: &str = "SAVEPOINT inbox_commit";
 
 /// The isolation level of a handler's transaction.
@@ -32,19 +32,21 @@ pub enum Isolation {
 /// What a new transaction does on a connection that is inside one already.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Nesting {
-    /// The caller has passed the connection, and gets whatever its driver does.
+    /// Nothing is checked. The caller has passed the connection, and the driver decides what happens.
     Unchecked,
-    /// It rolls that one back and fails, unless that has run no query, so that nobody's work is committed (W1).
+    /// The open transaction is rolled back and the new one fails, so that we never commit somebody else's work (W1). An
+    /// open transaction that has run no query yet is accepted.
     ///
-    /// Neither driver shows a BEGIN that was sent as SQL. But the server refuses NOT DEFERRABLE after a transaction's
-    /// first query, which costs no round trip. Otherwise that option matters only to read-only transactions.
+    /// Neither driver knows of a BEGIN that was sent as SQL. We therefore send `BEGIN NOT DEFERRABLE`, which the server
+    /// refuses after a transaction's first query. That costs no extra round trip, and the option has no other effect on
+    /// a transaction that writes.
     Refused,
-    /// It is a savepoint in a test's transaction, whose isolation level stays.
+    /// The new transaction is a savepoint in a test's transaction, and keeps the test's isolation level.
     Savepoint,
 }
 
-/// Fails unless a test has begun a transaction. If we began one for it, nobody would end that, and the connection's
-/// next users would lose their writes too.
+/// Fails unless the connection of a `test_pool` is inside a transaction. If we began the test's transaction ourselves,
+/// nobody would end it, and the connection's next users would lose their writes too.
 #[cfg(any(feature = "sqlx", feature = "tokio-postgres"))]
 async fn require_test(connection: &mut impl Driver) -> Result<(), Error> {
     let probe = "SAVEPOINT inbox_test; RELEASE inbox_test".to_owned();
@@ -91,7 +93,7 @@ pub trait Driver: Send + 'static {
     #[doc(hidden)]
     type Handle<'t>: Executor<'t>;
 
-    /// Fails if the connection is silent.
+    /// Begins a transaction. Fails if the server does not answer within 10 seconds.
     #[doc(hidden)]
     fn begin(
         &mut self,
@@ -112,7 +114,7 @@ pub trait Driver: Send + 'static {
         sql: String,
     ) -> BoxFuture<'t, Result<Option<String>, Error>>;
 
-    /// Does the same without a transaction, for `echo::probe`.
+    /// Does the same as `echo` without a transaction, for `echo::probe`.
     #[doc(hidden)]
     fn probe(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
@@ -163,18 +165,18 @@ pub trait Connection<Path>: Send {
     #[doc(hidden)]
     fn driver(&mut self) -> &mut Self::Driver;
 
-    /// Whether the connection may belong to a pool, which would replace it after a close.
+    /// Whether the connection may belong to a pool. Only then may the client close it, because a pool replaces it.
     #[doc(hidden)]
     fn is_pooled(&self) -> bool {
         false
     }
 }
 
-/// The connection is the driver's own.
+/// The `Path` of a `Connection` that is the driver's own type.
 #[derive(Debug)]
 pub struct Direct;
 
-/// The connection dereferences to another one.
+/// The `Path` of a `Connection` that dereferences to another one.
 #[derive(Debug)]
 pub struct Inner<Path>(PhantomData<Path>);
 

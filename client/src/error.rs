@@ -75,8 +75,8 @@ impl Error {
         }
     }
 
-    /// The error of a failed COMMIT. The transaction is rolled back only if the server itself
-    /// reports an error and keeps the session.
+    /// The error of a failed COMMIT. We know that the transaction was rolled back only if the server itself has
+    /// reported an error and keeps the session. In all other cases, it may have committed.
     pub(crate) fn at_commit(source: impl Into<HandlerError>) -> Self {
         let source = source.into();
         if keeps_session(&source) {
@@ -86,7 +86,8 @@ impl Error {
         }
     }
 
-    /// Returns the error of the inbox's own last call. After a handler's failure, that is the error of recording it.
+    /// Returns the error of the client's last call to the inbox, as opposed to a handler's error. If a handler has
+    /// failed, that is the error which kept its failure from being recorded, or `None`.
     pub(crate) fn of_inbox(&self) -> Option<&Self> {
         match self {
             Self::Handler { record_error, .. } => record_error.as_deref(),
@@ -99,8 +100,9 @@ impl Error {
         self.of_inbox().and_then(Self::sqlstate) == Some("25006")
     }
 
-    /// Returns whether the inbox's own last call needs a symbol that its session's library lacks, as after an upgrade of
-    /// the extension. A function that is not installed has the same SQLSTATE, but the parser adds a position to it.
+    /// Returns whether the last call to the inbox needs a symbol that is missing in the library which its session has
+    /// loaded, as after an upgrade of the extension. A call of a function that is not installed fails with the same
+    /// SQLSTATE, but that error has a position in the statement.
     pub(crate) fn has_outdated_library(&self) -> bool {
         let report = self.of_inbox().and_then(|it| server_report(it));
         report.is_some_and(|it| it.sqlstate == "42883" && !it.has_position)
@@ -121,7 +123,8 @@ impl Error {
         matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<BehindTrial>())
     }
 
-    /// Returns whether the pool has handed out a connection inside a transaction, or a test's pool one outside.
+    /// Returns whether the pool has handed out a connection that is inside a transaction, or a `test_pool` has handed
+    /// out one that is not.
     pub(crate) fn has_wrong_nesting(&self) -> bool {
         matches!(self.of_inbox(), Some(Self::Database(source)) if source.is::<InTransaction>() || source.is::<NoTest>())
     }
@@ -135,7 +138,8 @@ impl Error {
         self.sqlstate().is_some_and(|it| it.starts_with("53"))
     }
 
-    /// Returns whether the inbox's own last call has failed for a reason that says nothing about a message.
+    /// Returns whether the last call to the inbox has met an *outage*: a failure that says nothing about the message,
+    /// and therefore uses no attempt.
     pub(crate) fn is_outage(&self) -> bool {
         self.needs_new_connection()
             || self.is_behind_trial()
@@ -148,7 +152,8 @@ impl Error {
         matches!(self.sqlstate(), Some("40P01" | "55P03"))
     }
 
-    /// Returns whether the inbox cannot be told anything on this connection.
+    /// Returns whether this connection is useless for further calls to the inbox: it is lost or does not answer, or its
+    /// session is read-only or has an outdated library.
     pub(crate) fn needs_new_connection(&self) -> bool {
         match self.of_inbox() {
             _ if self.is_behind_trial() || self.has_wrong_nesting() => false,
@@ -173,8 +178,9 @@ impl Error {
     }
 }
 
-/// For a function outside the `search_path`, the server only suggests type casts. The advice is no error
-/// of its own, because callers downcast the source to that of their driver.
+/// Returns the text of an error, with advice if an inbox function was called without a schema and was not found. The
+/// server's own hint only suggests type casts. The advice is added to the text instead of wrapping the error, because
+/// callers downcast the source to their driver's error type.
 fn with_advice(error: &HandlerError) -> String {
     let text = with_causes(error);
     let is_unqualified = text.contains("inbox_") && !text.contains(".inbox_");
@@ -221,7 +227,7 @@ impl Conflicts {
         Self(pauses.with_max_times(6).with_jitter().build())
     }
 
-    /// Waits before the next attempt. Returns `false` if there is none.
+    /// If the error is a conflict and a retry is left, waits for the backoff and returns `true`.
     pub(crate) async fn may_retry(&mut self, error: &Error) -> bool {
         if error.is_conflict()
             && let Some(pause) = self.0.next()

@@ -1,6 +1,6 @@
 //! The API of versions 0.3.0 to 0.8.0, whose consumer gets a connection and a handler with each call.
 //!
-//! It uses the transactions, failures and workers of the other modules, and none of those uses it.
+//! It uses the transactions, failures and workers of the other modules. None of those modules uses this one.
 
 mod batch;
 mod calls;

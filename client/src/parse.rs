@@ -1,4 +1,4 @@
-//! Reads a message's payload, and fails in a way that no retry follows.
+//! Parses a message's payload. A payload that cannot be parsed is a permanent failure, because no retry would help.
 
 use serde::Deserialize;
 
@@ -21,8 +21,8 @@ impl Message<'_> {
     ///
     /// # Errors
     ///
-    /// The payload is not a `T`. If a handler returns this error, the message becomes a dead letter. The error
-    /// [names the message](Permanent::about), which spares a bulk handler the search.
+    /// The payload is not a `T`. If a handler returns this error, the message becomes a dead letter. The error [names
+    /// the message](Permanent::about), so after a bulk handler, the client need not search the list for it.
     pub fn parse<'de, T: Deserialize<'de>>(&'de self) -> Result<T, Permanent> {
         serde_json::from_slice(self.nullable_payload().unwrap_or(b"null"))
             .map_err(|error| Permanent::new(error).about(self))

@@ -8,14 +8,16 @@ use crate::{
     name::Name,
 };
 
-/// No delay would give a stored message back: it would keep its place at the front, and spin (W9).
+/// The shortest delay of a postponement. `inbox_postpone` with a delay of zero gives a stored message back: it would
+/// keep its place at the front of the queue, and run in a busy loop (W9).
 pub(crate) const SHORTEST_POSTPONEMENT: Duration = Duration::from_millis(100);
 
 /// Return it from a handler to get the message again after a delay, for example while a service
 /// answers 429.
 ///
-/// The handler's writes are rolled back, no attempt is used, and the later messages of the context
-/// wait. Like [`Permanent`], it also works as the cause of another error, but not as anyhow's context.
+/// The handler's writes are rolled back, no attempt is used, and the later messages of the context wait. Like
+/// [`Permanent`], it also works as the cause of another error. Do not pass it to anyhow's `context`, which hides it
+/// from the client.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -79,8 +81,9 @@ impl Permanent {
     }
 }
 
-/// The source of [`Postpone`] and [`Permanent`]. They cannot be searched for themselves, because anyhow,
-/// eyre and `#[error(transparent)]` hide the type of the error that they wrap, and show only its source.
+/// The source of [`Postpone`] and [`Permanent`]. The client searches a handler's error for this type, and not for those
+/// two, because anyhow, eyre and `#[error(transparent)]` hide the type of the error that they wrap, and show only its
+/// source.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Verdict {
     #[error("{source}")]
@@ -115,7 +118,7 @@ impl Verdict {
         hint.as_deref()
     }
 
-    /// Returns the outermost one.
+    /// Returns the outermost verdict among an error and its causes.
     pub(crate) fn of(error: &HandlerError) -> Option<&Self> {
         chain(&**error).find_map(|it| it.downcast_ref())
     }

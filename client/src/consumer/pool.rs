@@ -14,11 +14,11 @@ use crate::{
 
 /// An `sqlx::PgPool`, a `deadpool_postgres::Pool`, or a `bb8::Pool` of tokio-postgres.
 ///
-/// Build a bb8 pool with `test_on_check_out(false)`. Its own test keeps a connection that has fallen silent,
-/// whereas the consumer replaces it.
+/// Build a bb8 pool with `test_on_check_out(false)`. If a connection no longer answers, as after a failover, bb8's own
+/// test keeps it in the pool, whereas the consumer replaces it.
 ///
-/// A single connection would not do, because the failure of a handler that has lost its connection is
-/// recorded on another one. Nor would a transaction, because an outcome promises a commit:
+/// The inbox does not accept a single connection: if a handler loses its connection, the failure has to be recorded on
+/// another one. Nor does it accept a transaction, because an outcome promises that there was a commit:
 ///
 /// ```compile_fail,E0277
 /// fn refused(transaction: sqlx::PgTransaction<'static>) {
@@ -44,10 +44,11 @@ pub trait Pool: Clone + Send + Sync + 'static {
     fn capacity(&self) -> usize;
 }
 
-/// Takes a connection. The pool's test of an idle one could hang on a half-open socket, and so gets a deadline.
-/// Without an idle connection, only the pool's own timeout applies.
+/// Takes a connection from the pool. The pool may test an idle connection first, and that test could hang on a
+/// half-open socket, so it gets a deadline. If the pool has no idle connection, only its own timeout applies.
 ///
-/// A connection that is inside somebody's forgotten transaction is closed, because nothing would commit on it (W1).
+/// If a connection is inside a transaction that somebody has forgotten to end, our transaction would only be a
+/// savepoint in it, and commit nothing. Such a connection is closed, and another one is taken (W1).
 pub(super) fn connect<P: Pool>(
     pool: &P,
     nesting: Nesting,
@@ -75,7 +76,8 @@ pub(super) fn connect<P: Pool>(
     })
 }
 
-/// A connection whose open transaction is a test's, and no sign of a fault.
+/// A connection of a `test_pool`. It reports no open transaction, because the test's transaction is expected, and must
+/// not make the client close the connection.
 struct OfTest<D>(Box<dyn Pooled<D>>);
 
 impl<D> Pooled<D> for OfTest<D> {
@@ -91,7 +93,7 @@ impl<D> Pooled<D> for OfTest<D> {
         false
     }
 
-    /// The probe would close it.
+    /// Skips the usual probe, which would find the test's transaction and close the connection.
     fn release_unchecked(self: Box<Self>) {}
 }
 
@@ -134,7 +136,7 @@ mod for_sqlx {
             Connection::is_in_transaction(&**self)
         }
 
-        /// The pool's own ping has no limit either.
+        /// The probe has no time limit, like the ping that sqlx itself sends when a connection is returned.
         fn release_unchecked(self: Box<Self>) {
             release_after_probe(self, Duration::MAX);
         }

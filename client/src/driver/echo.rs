@@ -1,4 +1,5 @@
-//! Makes sure that a connection reads its own answers.
+//! Makes sure that the answer which a driver returns belongs to the statement that was just sent. An *echo* selects a
+//! new number, and expects that number back.
 //!
 //! After a COPY that went wrong, a driver can read each answer one statement late, and would report a COMMIT as a success
 //! before the server has run it. sqlx does not count the answer of a COPY that is dropped halfway. tokio-postgres sends a
@@ -9,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use super::Driver;
 use crate::error::Error;
 
-/// No two echoes have the same number, or one that was dropped could answer for the next.
+/// Each echo has a new number. Otherwise the unread answer to an echo whose future was dropped could pass for the
+/// answer to the next one.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Runs statements in a transaction, and fails unless the answer is theirs.
+/// Runs statements in a transaction, followed by an echo. Fails unless the echo's number comes back.
 pub(crate) async fn check<D: Driver>(
     transaction: &mut D::Transaction<'_>,
     sql: &str,
@@ -22,7 +24,7 @@ pub(crate) async fn check<D: Driver>(
     expect(answer, number)
 }
 
-/// Fails unless a connection outside our transactions reads its own answers.
+/// Sends only an echo, outside the client's transactions. Fails unless its number comes back.
 pub(crate) async fn probe(connection: &mut impl Driver) -> Result<(), Error> {
     let number = NEXT.fetch_add(1, Relaxed);
     expect(

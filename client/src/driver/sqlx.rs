@@ -62,11 +62,14 @@ impl Driver for PgConnection {
             if nesting == Nesting::Savepoint {
                 require_test(self).await?;
                 if !self.is_in_transaction() {
-                    // sqlx does not know of a test's BEGIN that was sent as SQL. This one stands for it, and stays open.
+                    // The test has sent its BEGIN as SQL, so sqlx does not know of it. Begin through sqlx too, which
+                    // the server ignores, and never end that transaction. sqlx then makes a savepoint below.
                     mem::forget(Connection::begin(self).await.map_err(Error::database)?);
                 }
             }
-            // The old API accepts a connection in a transaction, and records failures in a savepoint, which has no level.
+            // The API in `legacy/` accepts a connection that is inside a transaction, and then records failures in a
+            // savepoint. Recording asks for READ COMMITTED, but a savepoint has no level of its own, so that is
+            // ignored.
             let needs_level = isolation.is_some_and(|it| it != Isolation::ReadCommitted);
             if self.is_in_transaction() && (nesting == Nesting::Savepoint || !needs_level) {
                 return Connection::begin(self).await.map_err(Error::database);
@@ -119,7 +122,8 @@ impl Driver for PgConnection {
         Box::pin(async { transaction.commit().await.map_err(Error::at_commit) })
     }
 
-    /// If the `begin()` of a savepoint is dropped halfway, sqlx rolls back two levels.
+    /// If a handler is dropped in the middle of the `begin()` of a savepoint, sqlx rolls back two levels: the
+    /// savepoint, and our transaction. It sends that ROLLBACK only when the connection is next used.
     fn has_queued_rollback(transaction: &Self::Transaction<'_>) -> bool {
         !transaction.is_in_transaction() && transaction.should_flush()
     }
@@ -130,7 +134,8 @@ impl Driver for PgConnection {
     ) -> BoxFuture<'c, Result<(), Error>> {
         Box::pin(async move {
             if Self::has_queued_rollback(&transaction) && misses_savepoint(&mut transaction).await {
-                // The transaction has lasted until now, so the check would blame the handler for our ROLLBACK.
+                // The transaction was open until the queued ROLLBACK, so the handler has committed nothing. Skip
+                // `check`, which would report that the handler has ended the transaction.
                 return transaction.flush().await.map_err(Error::database);
             }
             skip_abandoned_answers(&mut transaction).await;
@@ -158,15 +163,19 @@ impl Driver for PgConnection {
     fn close(&mut self) {}
 }
 
-/// Sends what sqlx has queued. If a handler has called `begin()` in an aborted transaction, that is a rollback to the
-/// savepoint that the server has refused, and then a ROLLBACK. Outside a transaction, the first would raise 25P01.
+/// Sends what sqlx has queued, and returns whether the server has answered that a savepoint does not exist (3B001).
+///
+/// That happens if a handler has called `begin()` in an aborted transaction. The server has refused the savepoint, and
+/// sqlx has queued a rollback to it, and then a ROLLBACK. The answer proves that the transaction was still open:
+/// outside a transaction, the rollback to the savepoint would raise 25P01 instead.
 async fn misses_savepoint(connection: &mut PgConnection) -> bool {
     let result = connection.flush().await;
     result.is_err_and(|it| sqlstate_in(&it) == Some("3B001"))
 }
 
-/// A statement whose future was dropped, as at a timeout, has left its error unread, and the next one
-/// would report it. A broken connection fails again then.
+/// Reads and discards pending answers. A statement whose future was dropped, as at a timeout, can leave its error
+/// unread, and the next statement would report that error as its own. Ignoring errors here is safe, because a broken
+/// connection makes the next statement fail too.
 async fn skip_abandoned_answers(connection: &mut PgConnection) {
     _ = connection.flush().await;
 }

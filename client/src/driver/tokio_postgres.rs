@@ -117,8 +117,9 @@ impl Driver for Client {
         })
     }
 
-    /// After a failed COMMIT, Pgpool-II refuses BEGIN until it has seen a ROLLBACK. `Transaction::commit` would
-    /// send none, whereas a transaction that is dropped does.
+    /// Sends COMMIT as SQL instead of calling `Transaction::commit`. After a failed COMMIT, Pgpool-II refuses BEGIN
+    /// until it has seen a ROLLBACK. `Transaction::commit` would send no ROLLBACK, whereas dropping the transaction
+    /// does.
     fn commit<'c>(
         transaction: Self::Transaction<'c>,
         nesting: Nesting,
@@ -131,7 +132,7 @@ impl Driver for Client {
                 .batch_execute("COMMIT")
                 .await
                 .map_err(Error::at_commit)?;
-            // The transaction only borrows the client, so nothing leaks.
+            // Dropping the transaction would send a needless ROLLBACK. It only borrows the client, so nothing leaks.
             mem::forget(transaction);
             Ok(())
         })
@@ -160,10 +161,11 @@ impl Driver for Client {
         })
     }
 
-    /// A client can only be closed by dropping it, so a closed client takes its place, and the
-    /// pool sees `is_closed()`. That stand-in has talked to a buffer instead of a server.
+    /// A `Client` can only be closed by dropping it, but we have only borrowed it. We therefore replace it with a
+    /// client that is already closed, and the pool sees `is_closed()`. That stand-in is made by connecting to a buffer
+    /// instead of a server.
     fn close(&mut self) {
-        /// AuthenticationOk and ReadyForQuery.
+        /// The server's messages `AuthenticationOk` and `ReadyForQuery`, which complete a login.
         const GREETING: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
         let (mut config, buffer) = (Config::new(), io::join(GREETING, io::sink()));
         let connecting = unconstrained(config.user("none").connect_raw(buffer, NoTls));
@@ -181,8 +183,9 @@ fn last_text(answer: Vec<SimpleQueryMessage>) -> Option<String> {
     Some(last?.try_get(0).ok()??.to_owned())
 }
 
-/// tokio-postgres makes a savepoint only of a transaction that it has begun, and that the savepoint borrows. The server
-/// ignores this BEGIN inside the test's transaction. Leaking its few bytes keeps the driver from rolling that back.
+/// Makes a savepoint in a test's transaction. tokio-postgres can make one only in a `Transaction` that it has begun
+/// itself, so we begin an outer one, whose BEGIN the server ignores. The outer `Transaction` is leaked, which costs a
+/// few bytes, because dropping it would roll back the test's transaction.
 async fn savepoint(client: &mut Client) -> Result<Transaction<'_>, Error> {
     require_test(client).await?;
     let outer = Box::leak(Box::new(

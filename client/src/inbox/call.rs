@@ -19,7 +19,8 @@ const LONGEST_INTERVAL: Duration = Duration::from_hours(1000 * 360 * 24);
 pub struct Call<'a, T> {
     /// The placeholder `@.` stands for the schema.
     pub(super) sql: Cow<'static, str>,
-    /// Whether the statement is only `SELECT` and a value, so that a WHERE clause would run before it.
+    /// Whether the statement is only `SELECT` and one expression. A WHERE clause can then be appended, which the server
+    /// evaluates before that expression: see `preceded_by` in `session.rs`.
     pub(super) is_scalar: bool,
     schema: Option<&'a str>,
     pub(super) values: Vec<Value<'a>>,
@@ -72,7 +73,7 @@ impl<'a, T> Call<'a, T> {
         (self.read)(executor.query(sql, self.values).await?)
     }
 
-    /// Does the same with a transaction of the blocking driver.
+    /// Does the same as [`run`](Self::run) with a transaction of the blocking driver.
     ///
     /// ```no_run
     /// use sequential_inbox_client::{Message, inbox};
@@ -164,7 +165,7 @@ pub enum Recorded {
     Retry,
     /// The message has failed too often, or is invalid.
     DeadLetter,
-    /// The message has been processed, or it is stored and could not have run now.
+    /// Nothing was recorded. The message has already been processed, or it is stored and was not allowed to run now.
     Ignored,
 }
 
@@ -186,7 +187,8 @@ pub(super) fn read_json<T: DeserializeOwned>(rows: Vec<Row>) -> Result<T, Error>
     Ok(serde_json::from_str(json)?)
 }
 
-/// Reads a stored message, and the field `extra` of its row.
+/// Reads a stored message from a row. Also returns the JSON field `extra`, in which each statement puts whatever else
+/// it has to report.
 pub(super) fn read_stored<T: DeserializeOwned>(
     mut row: Row,
 ) -> Result<(Message<'static>, T), Error> {

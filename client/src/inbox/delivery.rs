@@ -59,8 +59,8 @@ impl<'a, 'm> Delivery<'a, 'm> {
     }
 
     pub(crate) fn with(message: &'a Message<'m>, is_leased: bool) -> Self {
-        // A tombstone is passed whole: if `inbox_fail` has stored it without a payload, the inbox
-        // takes it for a new message.
+        // Always send a tombstone's content. If `inbox_fail` has stored a message without a payload, a poll returns it
+        // as a tombstone, and the inbox then treats its delivery as a new message.
         let is_stored = is_leased && message.record.is_some() && !message.is_tombstone;
         let has_type = !message.message_type.is_empty();
         Self {
@@ -75,7 +75,8 @@ impl<'a, 'm> Delivery<'a, 'm> {
         }
     }
 
-    /// A message without a type gets the consumer's name when it is stored.
+    /// Returns the type and the id as the inbox stores them. A message without a type is stored with the consumer's
+    /// name as its type.
     pub(crate) fn key(&self, consumer: &str) -> Key {
         let message_type = match &*self.message.message_type {
             "" => consumer,
@@ -84,8 +85,9 @@ impl<'a, 'm> Delivery<'a, 'm> {
         (identifier(message_type).into(), (*self.id).into())
     }
 
-    /// Returns whether the inbox may have asked for the content that was left out: the message was
-    /// deleted after the poll, or the inbox is older than 0.6.0.
+    /// Returns whether this error may mean that the inbox needs the content that was left out. That happens if the
+    /// message was deleted after the poll, or if the inbox is older than 0.6.0. The caller then repeats its call with
+    /// `whole`.
     pub(crate) fn is_missed(&self, error: &Error) -> bool {
         self.is_stored && matches!(error, Error::Database(_)) && error.sqlstate() == Some("22023")
     }
@@ -120,7 +122,7 @@ impl<'a, 'm> Delivery<'a, 'm> {
         ]
     }
 
-    /// Returns the same for many messages, as parallel arrays.
+    /// Returns the same parameters as `scalars` for many messages, as parallel arrays.
     pub(crate) fn arrays(batch: &[&Self], consumer: &'a str) -> Vec<Value<'a>> {
         let texts = |field: fn(&Self) -> Option<Cow<'a, str>>| {
             Value::TextArray(Some(batch.iter().map(|it| field(it)).collect()))

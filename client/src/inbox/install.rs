@@ -11,7 +11,8 @@ use crate::{
 /// The inbox as an SQL file. It runs in any database, without an extension.
 const SCRIPT: &str = include_str!("../../inbox.sql");
 
-/// The script travels as a parameter, because sqlx and the server log the whole text of a slow statement.
+/// Runs the script from a setting, into which it was passed as a parameter. The script is not sent as a statement,
+/// because sqlx and the server log the whole text of a slow statement.
 const RUN_SCRIPT: &str =
     "DO $$ BEGIN EXECUTE pg_catalog.current_setting('inbox_install.script'); END $$";
 
@@ -25,7 +26,8 @@ const IS_CURRENT: &str = "
         substring(coalesce(e.extversion, pg_get_function_sqlbody(p.oid)) FROM '[0-9.]+'), '.')::integer[]";
 
 const ATTEMPTS: u32 = 3;
-/// The time between attempts, in which the consumers that the failed one has blocked catch up.
+/// The pause between attempts. A failed attempt has blocked the consumers while it waited for its locks, and they need
+/// time to catch up.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Installs the inbox into the current schema, or upgrades it. This is for databases in which you

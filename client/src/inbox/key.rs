@@ -1,4 +1,4 @@
-//! Claim and fail, with one value that names the claim for both.
+//! `inbox_claim` and `inbox_fail`, as methods of one value that identifies the claim for both.
 
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use crate::{
     text::{headers, identifier, without_nul},
 };
 
-/// Names the claim of one message, so that [`fail`](Self::fail) frees exactly what
-/// [`claim`](Self::claim) has taken. The [front page](crate) has a whole program.
+/// Identifies one message for `inbox_claim` and `inbox_fail`.
+///
+/// [`claim`](Self::claim) records the message's id, and that record is the *claim*. Use the same key for
+/// [`fail`](Self::fail), which then deletes exactly that claim. The [front page](crate) has a whole program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key<'a> {
     consumer_or_type: &'a str,
@@ -24,7 +26,7 @@ pub struct Key<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TryClaim {
-    /// The message is yours.
+    /// The message is new and is now claimed. Process it in this transaction.
     Claimed,
     /// The message has been processed.
     Duplicate,
@@ -43,9 +45,10 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// Names a message of the instance that [`sequence`](super::sequence) returns. Its claim does not
-    /// wait for its turn, and never counts as a predecessor: use [`take`](super::take) or a
-    /// [consumer](crate::consumer) for ordering.
+    /// Names a message of the instance that [`sequence`](super::sequence) returns.
+    ///
+    /// A claim only deduplicates. It does not wait for earlier messages, and does not release messages that wait for
+    /// this one. For ordering, use [`take`](super::take) or a [consumer](crate::consumer).
     #[must_use]
     pub fn in_sequence(message_type: &'a str, id: &'a str, instance: InstanceNumber) -> Self {
         Self {
@@ -54,10 +57,11 @@ impl<'a> Key<'a> {
         }
     }
 
-    /// Returns `true` if the message is yours, and `false` if it is a duplicate.
+    /// Records the message's id. Returns `true` if the id is new, and you must then process the message in this
+    /// transaction. Returns `false` if the message is a duplicate.
     ///
-    /// If another transaction has the message, the call waits until that one ends, and takes the
-    /// message over if it has rolled back or recorded a failure.
+    /// If another transaction has claimed the same id and is still open, the call waits until it ends. The call returns
+    /// `true` if that transaction has rolled back or recorded a failure, and `false` if it has committed the claim.
     pub fn claim(self) -> Call<'a, bool> {
         let sql = match self.instance {
             None => "SELECT @.inbox_claim($1, $2)::text",
@@ -75,21 +79,21 @@ impl<'a> Key<'a> {
         Call::new(sql, self.values(), read_json)
     }
 
-    /// Records a failure and frees the claim, so that a resend is processed. Until then, the message
-    /// is a dead letter. Returns `false` if the inbox knows it as processed or skipped.
+    /// Stores the message as FAILED and deletes its claim, so that a resend is processed. Until then, the message is a
+    /// dead letter. Returns `false` if the inbox knows the message as processed or skipped.
     ///
     /// **Run it in the transaction that has won the claim,** after rolling the work back to a savepoint,
     /// and commit. If you have rolled back the whole transaction, claim again first: another delivery
     /// may have succeeded since, and this call would free its claim.
     ///
-    /// It stores no payload, so a retry of the dead letter hands a worker a tombstone. If anybody may retry it,
-    /// use [`fail_with`](Self::fail_with).
+    /// It stores no payload. If an operator retries the dead letter, the handler therefore gets a tombstone, a message
+    /// whose payload is NULL. To allow such retries, use [`fail_with`](Self::fail_with).
     pub fn fail(self, error: &'a str) -> Call<'a, bool> {
         self.failure(error, None, None)
     }
 
-    /// Does the same as [`fail`](Self::fail), and stores the payload, the broker's key, the headers and
-    /// the position of `content`. Its type, id and context do not count.
+    /// Does the same as [`fail`](Self::fail), and stores the payload, the broker's key, the headers and the position of
+    /// `content`. The type, id and context of `content` are ignored.
     ///
     /// With `retry_after`, [`next`](super::next()) hands the message out again after that time.
     pub fn fail_with(

@@ -106,7 +106,7 @@ pub(crate) fn sequence_of(message_type: &str) -> Call<'_, String> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Decision {
-    /// It is the message's turn: process it in this transaction.
+    /// The message need not wait for another one: process it in this transaction.
     Process,
     /// The message waits for its predecessors. The inbox has stored it.
     Buffered,
@@ -114,7 +114,7 @@ pub enum Decision {
     Duplicate,
     /// The message can never be processed in order. The inbox has stored it as a dead letter.
     Rejected,
-    /// The message has no context. The inbox has done nothing: [`claim`] it.
+    /// The message has no context, so the inbox has done nothing with it. Call [`claim`] to deduplicate it.
     Direct,
     /// Another transaction has the message or its instance. Only [`try_receive`] returns this. Do
     /// not acknowledge the message.
@@ -192,8 +192,8 @@ pub struct Next {
 /// Hands out a stored message that can be processed now, and marks it as processed in this
 /// transaction. Returns `None` if there is none.
 ///
-/// `owner` is the name of the sequence or of the plain consumer. Without an instance, the call
-/// passes over everything that other transactions have.
+/// `owner` is the name of the sequence or of the plain consumer. If `instance` is `None`, the call searches all
+/// instances, and skips what other transactions have locked.
 pub fn next(owner: &str, instance: Option<InstanceNumber>) -> Call<'_, Option<Next>> {
     Call::new(
         "SELECT pg_catalog.json_build_object(
@@ -221,8 +221,9 @@ fn read_next(row: Row) -> Result<Next, Error> {
 /// With `retry_after`, [`next()`] hands the message out again when this time is over. Without it,
 /// the message is a dead letter.
 ///
-/// **After a claim, use [`Key::fail`] instead.** This function looks for the claim under the message's
-/// type and `instance`. One that was made under another name stays, and the resend is then a duplicate.
+/// **After a claim, use [`Key::fail`] instead.** This function looks for the claim under the message's type and
+/// `instance`. If the claim was made under another name, such as a consumer's, it is not deleted, and a resend of the
+/// message is dropped as a duplicate.
 pub fn fail<'a>(
     message: &'a Message<'_>,
     instance: Option<InstanceNumber>,
@@ -236,7 +237,8 @@ pub fn fail<'a>(
     key.fail_with(error, message, retry_after)
 }
 
-/// Counts a failure. Also returns the instance to drain if the message is now a dead letter.
+/// Counts a failure. If the message has a context, also returns its sequence instance. If the message is now a dead
+/// letter, it may have released its successors there, and the caller should process them.
 pub(crate) fn fail_attempt<'a>(
     consumer: &'a str,
     delivery: &Delivery<'a, '_>,

@@ -15,19 +15,20 @@ use crate::{
     text::without_nul,
 };
 
-/// Returns the arguments for [`Delivery::scalars`].
+/// Returns the argument list of an SQL call, for the parameters that [`Delivery::scalars`] returns.
 fn arguments(delivery: &Delivery<'_, '_>) -> &'static str {
     if delivery.is_stored {
         r#"$1, $2, $3, type => $5, "position" => $6::bigint"#
     } else {
-        // The NULL spares the server planning a default.
+        // `payload_text` is passed although NULL is its default, because the server would otherwise have to plan that
+        // default.
         r#"$1, $2, $3, $4, type => $5, "position" => $6::bigint,
             message_key => $7, headers => $8::jsonb, payload_text => NULL"#
     }
 }
 
-/// Returns an expression that passes messages to a function, or to its twin for batches. Its value
-/// is a JSON array of the results.
+/// Returns an SQL expression and its parameters. The expression calls `function` for one message, or the function with
+/// the suffix `_batch` for several. Its value is a JSON array with a result for each message.
 fn for_each<'a>(
     function: &str,
     consumer: &'a str,
@@ -40,7 +41,8 @@ fn for_each<'a>(
         );
         return (sql, one.scalars(consumer));
     }
-    // A batch cannot leave out single payloads. It has NULL for them, which never replaces one.
+    // The content can be left out only if the inbox has all the messages. In a mixed batch, the stored ones get NULL as
+    // their payload, which never replaces a stored payload.
     let arguments = if batch.iter().all(|it| it.is_stored) {
         "$1, $2, $3, types => $5, positions => $6::bigint[]"
     } else {
@@ -55,14 +57,16 @@ fn for_each<'a>(
 ///
 /// If this call or your code fails, roll back and run [`record_failure`].
 ///
-/// The content of a message from this consumer's [`poll`] is not sent back.
+/// If the message comes from a [`poll`] of this consumer, its payload, key and headers are not sent, because the inbox
+/// has them.
 pub fn take<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
     let delivery = Delivery::to(consumer, message);
     let sql = format!("SELECT @.inbox_take({})::text", arguments(&delivery));
     Call::new(sql, delivery.scalars(consumer), read_json)
 }
 
-/// Returns for each message whether its handler must run now, and who has taken them.
+/// Takes the messages. Returns for each one whether its handler must run now, and also the role and the `search_path`
+/// with which the call has run.
 pub(crate) fn take_all<'a>(
     consumer: &'a str,
     batch: &[&Delivery<'a, '_>],
@@ -76,15 +80,17 @@ pub(crate) fn take_all<'a>(
     Call::scalar(&answer, values)
 }
 
-/// The role and the `search_path` of a take, as SQL literals.
+/// The role and the `search_path` with which `inbox_take` has run, as SQL literals.
 #[derive(Deserialize)]
 pub(crate) struct Taker(String, String);
 
 impl Taker {
-    /// Returns statements that run [`done`] with these settings, because the handler may have chosen
-    /// some that cannot reach the inbox. They then restore the handler's, for its deferred triggers.
+    /// Returns statements that run [`done`] with this role and `search_path`, because the handler may have switched to
+    /// ones that cannot reach the inbox. The statements then restore the handler's values, which its deferred triggers
+    /// need at COMMIT.
     ///
-    /// Calling `inbox_done` with the take would be simpler, but would let a handler commit.
+    /// It would be simpler to call `inbox_done` right after `inbox_take`, but then nothing would stop a handler from
+    /// committing the transaction halfway.
     pub(crate) fn done(&self, schema: Option<&str>) -> String {
         let (Self(role, search_path), done) = (self, done().in_schema(schema).sql());
         let copy = |to, from| {
@@ -161,8 +167,8 @@ pub(crate) fn record_failure_of<'a>(
     Call::new(sql, values, read_json)
 }
 
-/// Does the same as [`record_failure`], but uses no attempt, and the message is due after exactly
-/// `delay`. With no delay, it gives a polled message back.
+/// Stores a message for later, like [`record_failure`], but uses no attempt. The message is due after exactly `delay`.
+/// A `delay` of zero ends the lease of a polled message, so that the next poll can return it.
 pub fn postpone<'a>(
     consumer: &'a str,
     message: &'a Message<'_>,
@@ -191,8 +197,8 @@ pub(crate) fn postpone_of<'a>(
 pub struct Polled {
     /// The message. Pass it to [`take`].
     pub message: Message<'static>,
-    /// Its last lease has expired. A crash counts against every such message that the process
-    /// holds, so handle only one of them at a time.
+    /// Whether the message's last lease has expired, so that it may have crashed its process. The next crash counts
+    /// against every such message that the process holds, so handle only one of them at a time.
     pub is_alone: bool,
 }
 

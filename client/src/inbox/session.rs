@@ -12,8 +12,8 @@ use crate::{
     error::Error,
 };
 
-/// Returns a [`Session`] as JSON. The row type of one of its tables tells inboxes in one database
-/// apart, whether the `search_path` or the consumer has named the schema.
+/// An SQL expression that returns a [`Session`] as JSON. To tell two inboxes in one database apart, it uses the oid of
+/// the type `sequence_type`. That works whether the consumer names the schema or the `search_path` finds it.
 const SESSION: &str = "pg_catalog.convert_to(pg_catalog.json_build_array(
     pg_catalog.concat_ws(' ', pg_catalog.inet_server_addr(), pg_catalog.current_setting('port'),
         pg_catalog.current_database(), pg_catalog.pg_typeof(NULL::@.sequence_type)::oid),
@@ -35,7 +35,8 @@ pub(crate) struct Session {
 
 const ENDED: &str = "the handler has ended its transaction";
 
-/// Returns whether this is the error of a [`Session::assertion`]. Bad data in an unfinished COPY has the same SQLSTATE.
+/// Returns whether this is the error of a [`Session::assertion`]. The SQLSTATE alone is not enough, because bad data in
+/// an unfinished COPY raises the same one.
 pub(crate) fn is_failed_assertion(error: &Error) -> bool {
     error.sqlstate() == Some("22P02") && error.to_string().contains(ENDED)
 }
@@ -65,7 +66,7 @@ pub(crate) fn current<'a>() -> Call<'a, Session> {
     Call::new(sql, [], read_json)
 }
 
-/// Runs a call that takes messages with these settings, and notes its session in the same round trip.
+/// Applies the settings, runs a call that takes messages, and fills `session`, all in one round trip.
 pub(crate) async fn run_and_note<'t, T>(
     call: Call<'t, T>,
     settings: &[Setting],
@@ -94,23 +95,28 @@ pub(crate) fn check(session: &Session) -> Call<'_, ()> {
     )
 }
 
-/// Asks another session whether the transaction of the take is still open.
+/// Returns whether the transaction of `session` is still open. Run the call on another connection.
 pub(crate) fn is_open(session: &Session) -> Call<'_, bool> {
     let sql = "SELECT (pg_catalog.pg_xact_status($1::xid8) = 'in progress')::text";
     Call::new(sql, [session.transaction()], read_json)
 }
 
-/// Ends the session of a connection that was closed, with its statement, if it is still in the transaction
-/// of its take. The pid alone would not do, because a pooler gives the session to others afterwards. A
-/// COMMIT that has arrived goes on, because it may be waiting for the synchronous standby (W40).
+/// Terminates the server process of a connection that the client has closed. That process may still be running a
+/// statement, and would keep its messages locked.
 ///
-/// It waits up to 5 seconds for the end, and fails only if its own connection is useless.
+/// The process is terminated only if it is still in the transaction of `session`. Checking the pid alone would not do,
+/// because a pooler passes the process on to other clients afterwards. A process that is running its COMMIT is left
+/// alone, because it may be waiting for the synchronous standby (W40).
+///
+/// The call waits up to 5 seconds for the process to exit. It fails only if `connection` itself is unusable, and logs
+/// other errors.
 pub(crate) async fn end(connection: &mut impl Driver, session: &Session) -> Result<(), Error> {
     if !session.has_written() {
         return Ok(());
     }
     let call = Call::new(
-        // Only the session's own role may end it.
+        // Reset the role first: the role that has logged in may terminate its own sessions, but one chosen with SET
+        // ROLE may not.
         "SELECT pg_catalog.set_config('role', 'none', true) || pg_catalog.pg_terminate_backend(l.pid, 5000)::text
          FROM pg_catalog.pg_locks AS l
          WHERE l.pid = $1::integer AND l.transactionid = $2::xid8::xid AND l.mode = 'ExclusiveLock'
@@ -136,7 +142,8 @@ pub(crate) fn end_own<'a>() -> Call<'a, ()> {
     Call::new(sql, [], |_| Ok(()))
 }
 
-/// Returns statements that give the timeouts of [`Setting`] their current values again.
+/// Returns a call whose result is a text of `SET LOCAL` statements. Running them later restores the current values of
+/// the three timeouts that a [`Setting`] can change.
 pub(crate) fn timeouts<'a>() -> Call<'a, String> {
     let sql = "SELECT pg_catalog.to_json(pg_catalog.string_agg(
             pg_catalog.format('SET LOCAL %s = %L', name, pg_catalog.current_setting(name)), '; '))::text
@@ -157,12 +164,14 @@ pub(crate) enum Setting {
     LocalCommit,
 }
 
-/// `SET lock_timeout TO DEFAULT` would lose a value that the pool has set for the session.
+/// An expression that restores the `lock_timeout` which a [`Setting`] has saved. `SET lock_timeout TO DEFAULT` would
+/// instead lose a value that the pool has set for the session.
 pub(crate) const RESTORE_LOCK_TIMEOUT: &str = "pg_catalog.set_config('lock_timeout', pg_catalog.current_setting('inbox_handler.lock_timeout'), true)";
 
 impl Setting {
-    /// Lets the server end a call's wait for a lock shortly before its deadline (W28). The client cannot cancel
-    /// a statement, and the session of a closed connection would go on waiting.
+    /// Returns a `lock_timeout` with which the server ends a call's wait for a lock shortly before the client's
+    /// deadline (W28). At the deadline, the client can only close the connection, and its session would go on waiting
+    /// in the server.
     pub(crate) fn call_lock_timeout(lease: Duration) -> Self {
         Self::CallLockTimeout(lease.saturating_add(DEADLINE / 2))
     }
@@ -199,7 +208,8 @@ impl<T> Call<'_, T> {
         self.preceded_by(settings).followed_by(settings, None)
     }
 
-    /// The WHERE clause or the lateral reference makes the server apply the settings first.
+    /// Makes the statement apply the settings before it runs the call. The WHERE clause or the lateral reference forces
+    /// the server to evaluate them in that order.
     fn preceded_by(self, settings: &[Setting]) -> Self {
         if settings.is_empty() {
             return self;
@@ -217,7 +227,8 @@ impl<T> Call<'_, T> {
         self.wrapped_in(sql)
     }
 
-    /// After the call, restores the setting that ends with it, and computes another column.
+    /// Makes the statement do two things after the call: undo a `CallLockTimeout`, if `settings` has one, and compute
+    /// `column` as a further result.
     fn followed_by(self, settings: &[Setting], column: Option<&str>) -> Self {
         let must_restore = settings
             .iter()

@@ -1,6 +1,7 @@
-//! Says what to do about a wrong configuration. The words are fixed, because the server's own can quote a payload.
+//! Says what to do about an error that points to a wrong configuration. The log gets these fixed texts instead of the
+//! server's message, which can quote a payload.
 
-/// The clients for the other languages have the same list.
+/// Returns the advice for an SQLSTATE. The clients for the other languages have the same list.
 pub(super) fn advice_for(sqlstate: &str) -> Option<&'static str> {
     Some(match sqlstate {
         "42704" => "declare the consumer's sequence, or drop the context in identify",

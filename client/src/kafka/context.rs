@@ -19,7 +19,7 @@ pub(super) type Client<C> = StreamConsumer<Logging<C>>;
 pub(super) struct Logging<C> {
     inner: C,
     consumer: String,
-    /// Whether the application gets rdkafka's own warnings, which ours would then double.
+    /// Whether the application has a logger for rdkafka's own warnings. If so, we do not log them a second time.
     is_rdkafka_heard: bool,
     /// The least severe level that the application's context gets.
     inner_level: Level,
@@ -30,7 +30,8 @@ pub(super) fn connect<C: ConsumerContext + 'static>(
     inner: C,
     consumer: &str,
 ) -> KafkaResult<Client<C>> {
-    // rdkafka chooses this level if nobody listens. It would hide the warning about skipped records.
+    // rdkafka chooses the level `Error` if no logger of the crate `log` wants its warnings. At that level, librdkafka
+    // would not even report that it has skipped records, so the level is raised below.
     let is_unheard = |config: &ClientConfig| matches!(config.log_level, Level::Error);
     let inner_level = match is_unheard(&config) {
         true => Level::Warning,
@@ -58,8 +59,8 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     fn log(&self, level: Level, facility: &str, text: &str) {
         let consumer = &*self.consumer;
         match level {
-            // A broker closes the connection of a client that lacks TLS or a login. librdkafka does not count that as
-            // an error, and its next one only says that all brokers are down.
+            // A broker closes the connection of a client that lacks TLS or a login. librdkafka does not report that as
+            // an error, and the error that follows only says that all brokers are down. This line is the only clue.
             Level::Warning | Level::Info if facility == "FAIL" => warn!(
                 consumer,
                 reason = text,
@@ -77,7 +78,8 @@ impl<C: ClientContext> ClientContext for Logging<C> {
         }
     }
 
-    /// The loop gets the same error, but not the reason, which names the address or the topic.
+    /// Logs the error with its reason, which names the address or the topic. The Kafka loop gets the same error from
+    /// its poll, but without the reason.
     fn error(&self, error: KafkaError, reason: &str) {
         warn!(consumer = self.consumer, %error, reason, "Kafka has reported an error");
         self.inner.error(error, reason);
@@ -92,7 +94,8 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     }
 }
 
-/// The callbacks of a rebalance cannot be passed on, because they take a consumer with their own type of context.
+/// The callbacks of a rebalance cannot be passed on to the application's context. They expect a consumer whose context
+/// has their own type, and our consumer's context is `Logging`.
 impl<C: ConsumerContext> ConsumerContext for Logging<C> {
     fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
         self.inner.commit_callback(result, offsets);

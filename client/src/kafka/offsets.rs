@@ -1,4 +1,4 @@
-//! What remains of a poll until it is acknowledged.
+//! The offsets of a Kafka poll, which the Kafka loop keeps until it can acknowledge that poll.
 
 use rdkafka::{
     consumer::{Consumer as _, ConsumerContext},
@@ -7,7 +7,7 @@ use rdkafka::{
 
 use super::context::Client;
 
-/// The topic, the partition and the last offset of each stretch of a poll that is from one partition.
+/// The topic, the partition and the last offset of each series of consecutive records from one partition.
 pub(super) struct Offsets(Vec<(String, i32, i64)>);
 
 impl Offsets {
@@ -20,10 +20,12 @@ impl Offsets {
         })))
     }
 
-    /// Lets librdkafka commit them. That is right even after a rebalance, because everything before them is finished.
+    /// Hands the offsets to librdkafka, whose next auto-commit commits them. That is safe even after a rebalance,
+    /// because all records before these offsets are finished.
     pub(super) fn store(self, kafka: &Client<impl ConsumerContext + 'static>) {
         for (topic, partition, offset) in self.0 {
-            // This fails if a rebalance has taken the partition away. Its new owner then sees duplicates.
+            // This fails if a rebalance has taken the partition away. Its new owner then reads the records again, and
+            // the inbox ignores them as duplicates.
             _ = kafka.store_offset(&topic, partition, offset);
         }
     }

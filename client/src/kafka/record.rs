@@ -22,7 +22,8 @@ use crate::{
     verdict::Verdict,
 };
 
-/// Returns the message, or the delay after which `identify` must get the record again.
+/// Makes a message of the record, and lets the user's `identify` set its id, context, type and position. If `identify`
+/// fails for another reason than bad content, returns the delay after which the caller must try again.
 pub(super) async fn identified<'r>(
     record: &'r BorrowedMessage<'_>,
     identify: &impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
@@ -54,7 +55,9 @@ pub(super) async fn identified<'r>(
                 error = kind,
                 "identify has refused the record"
             );
-            // Without an id, it is a dead letter. The error's text could vary, and a redelivery would then leave another.
+            // The inbox stores a message without an id as a dead letter, and recognizes it by its content and headers.
+            // The header therefore gets only the kind of the error. The error's text could vary, and each redelivery
+            // would then leave another dead letter.
             (message.id, message.context, message.message_type) = Default::default();
             message.headers["identity_error"] = kind.into();
         }
@@ -75,8 +78,8 @@ fn read<'r>(record: &'r BorrowedMessage<'_>) -> Message<'r> {
     message.headers(headers.into())
 }
 
-/// Of two headers with one name, the last counts. One whose name is not UTF-8 is left out: rdkafka panics at it, which
-/// would stop the service at each start.
+/// Returns the record's headers. Of two headers with one name, the last counts. A header whose name is not UTF-8 is
+/// left out: rdkafka panics when it reads one, and that record would stop the service after each restart.
 fn headers(record: &BorrowedMessage<'_>) -> Map<String, Value> {
     let Some(all) = record.headers() else {
         return Map::new();
@@ -92,8 +95,9 @@ pub(super) fn place(record: &BorrowedMessage<'_>) -> String {
     format!("{topic}-{partition}@{offset}")
 }
 
-/// Names the kind of an error that no repeat can cure. A parser's error counts only by itself: as the cause of another,
-/// it may be about a schema registry's answer.
+/// If this error of `identify` means that the record's content is bad, so that no repeat can help, returns the name of
+/// its kind. A parser's error counts only if it is the outermost one. As the cause of another error, it may be about
+/// something else, such as a schema registry's answer.
 fn bad_content(error: &HandlerError) -> Option<&'static str> {
     if let Some(Verdict::Permanent { .. }) = Verdict::of(error) {
         return Some("Permanent");
@@ -110,7 +114,8 @@ fn bad_content(error: &HandlerError) -> Option<&'static str> {
     kinds.into_iter().find_map(|(kind, is)| is.then_some(kind))
 }
 
-/// Logs the error without its text, which can quote the payload.
+/// Logs a failure of `identify`, and returns how long to wait before the next try. The log omits the error's text,
+/// which can quote the payload.
 fn delay_after(error: &HandlerError, record: &BorrowedMessage<'_>) -> Duration {
     let io_error = chain(&**error).find_map(|it| it.downcast_ref::<std::io::Error>());
     warn!(

@@ -1,22 +1,23 @@
-//! The settings of librdkafka that the loop needs.
+//! The settings of librdkafka that the Kafka loop needs.
 
 use rdkafka::{ClientConfig, error::KafkaError};
 
 use super::Error;
 
-/// The user's own values replace these.
+/// Settings that apply unless the user's configuration has a value for them.
 const DEFAULTS: [(&str, &str); 3] = [
     // Auto-commit then commits only the offsets that the loop has stored.
     ("enable.auto.offset.store", "false"),
     ("auto.offset.reset", "earliest"),
-    // A topic whose ACL was refused stays unread until the next refresh, by default for five minutes.
+    // If Kafka has refused access to a topic, the topic stays unread until the next refresh, even after its ACL is
+    // repaired. By default, that takes up to five minutes.
     ("topic.metadata.refresh.interval.ms", "10000"),
 ];
 
 const NO_COMMITS: &str =
     "no offset would ever be committed. Only those of finished polls are, so auto-commit is safe";
 
-/// A name, its value as librdkafka prints it, and the reason.
+/// The settings that the Kafka loop refuses: the name, the value as librdkafka prints it, and the reason.
 const REFUSED: [(&str, &str, &str); 4] = [
     (
         "enable.auto.offset.store",
@@ -39,7 +40,8 @@ const BROKERS: [&str; 3] = [
     "test.mock.num.brokers",
 ];
 
-/// Adds the defaults. librdkafka parses the values before they are compared, because it accepts many spellings.
+/// Returns the configuration with `DEFAULTS` added. Fails if it has a `REFUSED` value or names no broker. The values
+/// are compared after librdkafka has parsed them, because it accepts many spellings of each.
 pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
     let mut config = config.clone();
     for (name, value) in DEFAULTS {
@@ -61,8 +63,9 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// rdkafka quotes the value of each setting that it refuses. Under a wrong name, such as Java's `sasl.jaas.config`, that
-/// can be a password. librdkafka's own description quotes only numbers and choices from a fixed list.
+/// Removes the value from the error about a setting that rdkafka has refused. The value can be a password, for example
+/// if the user has set Java's `sasl.jaas.config`. librdkafka's own description stays, because it quotes only numbers
+/// and choices from a fixed list.
 fn without_value(mut error: KafkaError) -> KafkaError {
     if let KafkaError::ClientConfig(.., value) = &mut error {
         *value = "(its value is not shown)".to_owned();

@@ -1,4 +1,5 @@
-//! Reports a call of `identify` that outlives the lease, and so holds up all partitions. It cancels nothing.
+//! Warns if a call of the user's `identify` runs for longer than the consumer's `lease`, because it holds up all
+//! partitions. The call is not cancelled.
 
 use std::{
     sync::{Arc, Mutex},
@@ -16,14 +17,15 @@ use crate::{
 const TICK: Duration = Duration::from_secs(1);
 
 pub(super) struct Watch<'c> {
-    /// The consumer's, for `is_alive`.
+    /// The start times of running `identify` calls, which the consumer's `is_alive` reads.
     start_times: &'c StartTimes,
-    /// The start of the running call, and its record.
+    /// When the running call began, and its record as `topic-partition@offset`. `None` once the warning is logged.
     unreported: Arc<Mutex<Option<(Instant, String)>>>,
 }
 
 impl<'c> Watch<'c> {
-    /// It looks from a thread of its own, because `identify` may block the runtime. That thread ends after the watch.
+    /// Starts a thread that checks the running call once a second. A task would not do, because `identify` may block
+    /// the runtime. The thread ends after the watch is dropped.
     pub(super) fn start(policy: &Policy, start_times: &'c StartTimes) -> Self {
         let watch = Self {
             start_times,
@@ -31,7 +33,7 @@ impl<'c> Watch<'c> {
         };
         let (consumer, lease) = (policy.name.clone(), policy.lease);
         let watched = Arc::downgrade(&watch.unreported);
-        // If there is no thread to be had, `is_alive` still notices.
+        // If the thread cannot be started, only the warning is lost: `is_alive` still notices an overdue call.
         _ = thread::Builder::new().spawn(move || {
             while let Some(call) = watched.upgrade() {
                 let overdue = lock(&call).take_if(|(start, _)| start.elapsed() >= lease);

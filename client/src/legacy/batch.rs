@@ -16,11 +16,12 @@ use crate::{
     verdict::Verdict,
 };
 
-/// After a failure, the rest of a batch is taken again. A longer rest is halved, because otherwise
-/// the work would be quadratic when all messages fail.
+/// After a message has failed, the rest of its batch is taken again. A rest of more than this many messages is halved
+/// first, because the work would otherwise be quadratic when all messages fail.
 const LONGEST_REST: usize = 128;
 
-/// What is left to do for a batch. The numbers are places in the batch.
+/// What is left to do for a batch: process messages together, process one by itself, or record the failure of one. The
+/// numbers are indexes into the batch.
 enum Step {
     Attempt(Vec<usize>),
     Alone(usize),
@@ -40,7 +41,7 @@ pub(super) async fn process<'m, D: Driver>(
     } = run.consumer;
     let mut all: Vec<usize> = (0..batch.len()).collect();
     if *mode != Mode::Protocol {
-        // Handlers then lock their own rows in one order.
+        // Sort by context, so that the handlers of concurrent batches lock their rows in the same order.
         all.sort_by_key(|&place| &batch[place].message.context);
     }
     let mut steps = if losses.has_any(policy, batch) {
@@ -50,10 +51,10 @@ pub(super) async fn process<'m, D: Driver>(
     };
     let mut results = BTreeMap::new();
     let mut has_handler_failed = false;
-    // On a silent connection, each further step would wait for its deadline.
+    // Stop once the connection no longer answers, because each further step would wait until its deadline.
     let mut is_silent = false;
-    // The contexts of messages that were neither processed nor stored. The inbox does not know
-    // of those, so it would let later ones overtake.
+    // The contexts of messages that were neither processed nor stored. The inbox does not know of such a message, and
+    // would let later ones of its context overtake it, so those are left out too.
     let mut stuck = BTreeSet::new();
     while !is_silent && let Some(step) = steps.pop() {
         let is_stuck = |place: usize| {
@@ -103,7 +104,9 @@ pub(super) async fn process<'m, D: Driver>(
         }
         results.insert(place, result);
     }
-    // Without a connection, the search has not found the cause. One message stands for the batch.
+    // A handler has failed and the connection is lost, so we could not find the message that is to blame. Remember the
+    // first message that has met the loss. When the caller repeats a batch with that message, all its messages run one
+    // by one.
     let is_lost = |it: &Result<_, _>| it.as_ref().is_err_and(Error::needs_new_connection);
     if has_handler_failed && let Some((&place, _)) = results.iter().find(|it| is_lost(it.1)) {
         losses.add(policy, &batch[place], &run.session.inbox, None);
@@ -130,14 +133,16 @@ fn split(
     if let [place] = *part {
         return vec![Step::Record(place, error)];
     }
-    // A lock is the fault of the batch's size, and not of the message at which it is met.
+    // After a deadlock or a lock timeout, ignore the message that the handler names. The cause is the batch's size, and
+    // not the message at which the error happened.
     let named = name.filter(|_| !error.is_lock_failure()).and_then(|name| {
         part.iter()
             .position(|&it| Name::of(batch[it].message) == name)
     });
     let Some(named) = named else {
         return match error {
-            // Nobody knows for which of them the handler has written since.
+            // The handler has ended the transaction, and may have committed writes for any of these messages since. All
+            // of them therefore become dead letters.
             Error::Handler { source, .. } if Ended::is(&error) => {
                 let copy = || Error::handler(Verdict::permanent(describe(&source).into()).into());
                 part.iter().map(|&it| Step::Record(it, copy())).collect()
@@ -145,9 +150,10 @@ fn split(
             _ => halves(part).into(),
         };
     };
-    // Its predecessors must commit before the failure is recorded, and its successors afterwards.
-    // Other contexts can join the successors, which often saves a transaction. They do so only
-    // once, so that their handler does not run again for each further failure.
+    // The messages before the failed one in its context must commit before the failure is recorded, and those behind it
+    // afterwards. Earlier messages of other contexts can be moved to the later part, which often saves a transaction.
+    // They are moved only at the batch's first failure, so that the handler does not run them again for each further
+    // one.
     let (failed, is_first_failure) = (part[named], part.len() == batch.len());
     let context = &batch[failed].context;
     let (before, mut rest): (Vec<usize>, Vec<usize>) = part[..named]

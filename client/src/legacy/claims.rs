@@ -47,7 +47,8 @@ pub(super) fn delivery<'a, 'm>(mode: Mode, message: &'a Message<'m>) -> Delivery
     }
 }
 
-/// The batch is sorted by context.
+/// Claims the messages without a context, and passes the others to `inbox_receive`. The batch must be sorted by
+/// context, so that those without one come first.
 pub(super) async fn take<D: Driver>(
     consumer: &Settings,
     transaction: &mut Transaction<'_, D>,
@@ -90,7 +91,7 @@ fn outcome_of(received: Received) -> Outcome {
             Decision::Process => Status::Processed,
             Decision::Buffered => Status::Buffered,
             Decision::Rejected => Status::Rejected,
-            // The others need a message without a context, or a call that does not wait.
+            // `Direct` and `InFlight` cannot occur: these messages have a context, and the call waits for locks.
             _ => Status::Duplicate,
         },
         reason: received.reason,
@@ -173,8 +174,8 @@ async fn receive<D: Driver>(
     Ok(received.into_iter().map(outcome_of).collect())
 }
 
-/// Fails if a message type belongs to another sequence. This consumer would never get the
-/// messages that the inbox stores.
+/// Fails if a message type belongs to another sequence. If the inbox stored such a message, it would do so for that
+/// sequence, and this consumer would never get it.
 async fn check_type<D: Driver>(
     consumer: &Settings,
     transaction: &mut Transaction<'_, D>,

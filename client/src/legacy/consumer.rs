@@ -55,7 +55,7 @@ impl Consumer {
     #[must_use]
     pub fn in_schema(mut self, schema: impl Into<String>) -> Self {
         self.0.policy.schema = Some(schema.into());
-        // The workers of another inbox are not those of this consumer.
+        // Another schema is another inbox, so stop sharing workers and leases with the clones made so far.
         self.0.activities = Default::default();
         self.0.leases = Leases::with_polls_in_one_statement().into();
         self

@@ -1,4 +1,5 @@
-//! Processes the stored messages that those of the broker have released. Only `Consumer::sequence` does.
+//! *Drains* a context: after a message from the broker, processes the stored messages that have waited for it. Only
+//! `Consumer::sequence` does this.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +23,8 @@ use crate::{
     processing::transaction::Transaction,
 };
 
-/// Processes the released messages of an instance one by one. `inbox_next` needs no round trip
-/// for a lease, and says whether another message is ready.
+/// Processes the released messages of an instance one by one. It uses `inbox_next` instead of a poll, because that
+/// needs no round trip for a lease, and says whether another message is ready.
 pub(super) async fn drain<D: Driver>(
     run: &mut Run<'_, '_, D>,
     instance: InstanceNumber,
@@ -54,7 +55,8 @@ async fn drain_one<D: Driver>(
         let (message, outcome) =
             match claims::take_next(consumer, &mut transaction, Some(instance)).await {
                 Ok(Some(next)) => next,
-                // The call may have changed what other messages wait for.
+                // Commit although there is no message, because the search may have updated what stored messages wait
+                // for.
                 Ok(None) => return transaction.commit_unhandled().await.map(|()| false),
                 Err(error) if conflicts.may_retry(&error).await => continue,
                 Err(error) => return Err(error),
@@ -69,11 +71,12 @@ async fn drain_one<D: Driver>(
                 consumer.log(&delivery, Ok(&outcome), None);
                 Ok(outcome.released.is_some())
             }
-            // The message is ready again, and so it comes next.
+            // After the rollback, the message is ready again, so the next round gets the same one.
             Err(error) if conflicts.may_retry(&error).await => continue,
             Err(error) => match run.record(&delivery, error).await {
                 Err(error) if !error.is_stored() => Err(error),
-                // A postponement that was ignored leaves the message ready.
+                // `NotTaken` means that the inbox has ignored a postponement. The message is then still ready, so stop,
+                // or the drain would run it again at once.
                 Ok(outcome) => Ok(outcome.status != Status::NotTaken),
                 Err(_) => Ok(true),
             },
@@ -104,7 +107,8 @@ pub(super) async fn drain_contexts<'m, D: Driver>(
     Ok(())
 }
 
-/// The caller's own messages are committed, so a failed drain is not its error.
+/// Logs the error of a drain. The caller does not get it, because its own messages are committed, and a later sweep
+/// processes the released ones.
 pub(super) fn log_drain(consumer: &Settings, error: Option<&Error>) {
     if let Some(error) = error {
         let (consumer, sqlstate) = (&*consumer.policy.name, error.sqlstate());

@@ -19,11 +19,14 @@ use crate::{
     verdict::Verdict,
 };
 
-/// A consumer remembers no more messages.
+/// The most messages that `Losses` remembers.
 const CAPACITY: usize = 1_000;
 
-/// The broker's messages that may have ended their connection. When one is repeated, each message of
-/// its batch runs alone. It may have a failure that is left to record, for each inbox.
+/// The broker's messages during which a connection was lost, so that their handlers may be the cause. If the caller
+/// repeats a batch with such a message, all messages of that batch run one by one.
+///
+/// The inner map has the failures that could not be recorded. Its key is `Session::inbox`, because one consumer may get
+/// connections to several inboxes.
 #[derive(Default)]
 pub(super) struct Losses(Mutex<HashMap<Key, HashMap<String, HandlerError>>>);
 
@@ -37,7 +40,7 @@ impl Losses {
         !all.is_empty() && batch.any(|it| !it.is_leased && all.contains_key(&it.key(&policy.name)))
     }
 
-    /// Forgets a message of this inbox, and returns its failure.
+    /// Removes and returns the failure of a message that is still to be recorded in this inbox.
     pub(super) fn take(&self, key: &Key, inbox: &str) -> Option<HandlerError> {
         let mut all = lock(&self.0);
         let failures = all.get_mut(key)?;
@@ -48,7 +51,8 @@ impl Losses {
         failure
     }
 
-    /// Keeps what is already known about the message. A leased one is given back instead.
+    /// Remembers a message, and its failure unless an earlier one is still to be recorded. A polled message is not
+    /// remembered here, because `Leases` gives it back instead.
     pub(super) fn add(
         &self,
         policy: &Policy,
@@ -60,8 +64,8 @@ impl Losses {
             return;
         }
         let mut all = lock(&self.0);
-        // They pile up if the broker gives them to other processes. One that does come back here only
-        // runs once more.
+        // Entries pile up if the broker redelivers their messages to other processes. Forgetting is safe: if such a
+        // message does come back here, its handler only runs once more before the failure is recorded.
         if all.len() >= CAPACITY {
             all.clear();
         }
@@ -79,8 +83,8 @@ impl fmt::Debug for Losses {
     }
 }
 
-/// Closes a pool's connection if an error shows that it is silent, leads to a demoted primary, or has an outdated
-/// library. The pool would keep it.
+/// Closes a pool's connection if an error shows that it no longer answers, leads to a demoted primary, or has an
+/// outdated library. Otherwise the pool would hand it out again.
 pub(super) async fn close_if_useless<C: Connection<P>, P>(
     connection: &mut C,
     error: Option<&Error>,

@@ -52,8 +52,8 @@ impl Message<'_> {
         self.failed(Verdict::permanent(error.into()))
     }
 
-    /// Returns an error that postpones this message without using an attempt. One that was stored already
-    /// waits at least 100 ms.
+    /// Returns an error that postpones this message without using an attempt. If the message comes from the inbox and
+    /// not from the broker, it waits at least 100 ms.
     #[must_use]
     pub fn postponed(&self, delay: Duration) -> HandlerError {
         self.failed(Verdict::postponed(delay))

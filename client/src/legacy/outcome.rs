@@ -72,8 +72,8 @@ pub struct Outcome {
     pub status: Status,
     /// Why the message waits or is a dead letter, in words.
     pub reason: Option<String>,
-    /// The message's sequence instance, if it has messages that are ready. Pass it to
-    /// `Consumer::next`, unless you have passed a handler.
+    /// The message's sequence instance, if it has stored messages that can now run. After `Consumer::begin`, pass it to
+    /// `Consumer::next` to get them. The methods that take a handler process them by themselves.
     pub released: Option<InstanceNumber>,
 }
 
@@ -93,7 +93,7 @@ impl Outcome {
         }
     }
 
-    /// Returns `Processed` if the handler must run now.
+    /// Returns `Processed` if `is_turn` says that the handler must run now, and else `otherwise`.
     pub(super) fn processed_or(is_turn: bool, otherwise: Status) -> Self {
         Self::new(if is_turn {
             Status::Processed

@@ -28,7 +28,7 @@ pub(super) struct Run<'r, 'm, D: Driver> {
     pub(super) mode: Mode,
     pub(super) connection: &'r mut D,
     pub(super) handler: Handler<'r, 'm, D>,
-    /// That of the last take.
+    /// The session in which messages were last taken.
     pub(super) session: Session,
 }
 
@@ -70,7 +70,8 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
         result.inspect_err(|it| self.remember(delivery, it, is_repeat))
     }
 
-    /// Returns the failure that this connection's inbox could not be told.
+    /// Returns the failure of an earlier delivery that could not be recorded, because its connection was lost. Only a
+    /// failure that belongs to this connection's inbox counts.
     async fn earlier_failure(
         &mut self,
         delivery: &Delivery<'_, 'm>,
@@ -87,7 +88,8 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
         Ok(losses.take(&delivery.key(&policy.name), &self.session.inbox))
     }
 
-    /// Remembers a message if this error has ended its connection.
+    /// Adds the message to the consumer's `losses` if this error has ended its connection. `is_repeat` says whether the
+    /// message was already there.
     pub(super) fn remember(&self, delivery: &Delivery<'_, '_>, error: &Error, is_repeat: bool) {
         let (
             Settings {
@@ -99,7 +101,8 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
             failure,
         ) = (self.consumer, unrecorded(error));
         if failure.is_some() || is_repeat && error.needs_new_connection() {
-            // With claims, a redelivery is a retry, and only the second loss in a row counts.
+            // In the modes `Plain` and `Sequence`, a redelivery is a retry. After the first loss, the handler therefore
+            // runs again, and only a second loss in a row is kept as a failure to record.
             let counts = is_repeat || *mode == Mode::Protocol;
             losses.add(
                 policy,
@@ -134,8 +137,9 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
         }
     }
 
-    /// It sets no `lock_timeout`, because nothing would show whether a handler for many messages has
-    /// swallowed that error.
+    /// Takes the messages, calls the handler and commits. Unlike the batches in `processing/batch.rs`, it sets no short
+    /// `lock_timeout` for the handler. This handler gets all messages at once, so its duration would not show whether
+    /// it has met that timeout and swallowed the error (W41).
     async fn transact(&mut self, part: &[&Delivery<'_, 'm>]) -> Result<Vec<Outcome>, Error> {
         let consumer = self.consumer;
         self.handler.culprit = None;
@@ -164,8 +168,8 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
         Ok(outcomes)
     }
 
-    /// Records why a message was not processed. Returns an outcome unless its handler has failed, and is
-    /// going to be tried again.
+    /// Records why a message was not processed. Returns an outcome if the caller can acknowledge the message, as for a
+    /// dead letter. Returns an error if the handler has failed and will be tried again, or if nothing was recorded.
     pub(super) async fn record(
         &mut self,
         delivery: &Delivery<'_, 'm>,
@@ -182,7 +186,8 @@ impl<'r, 'm, D: Driver> Run<'r, 'm, D> {
         let result = match error {
             _ if error.is_silent() || is_for_caller(&error, delivery) => Err(error),
             Error::Handler { source, .. } => match recording.await {
-                // Whoever leaves retries to the broker must not acknowledge a message after an outage.
+                // If an outage has postponed the message, return an error all the same. A caller that leaves retries to
+                // the broker runs no workers, and must not acknowledge the message.
                 Ok(Some(outcome))
                     if failure.kind != Kind::Blameless || outcome.status != Status::Postponed =>
                 {
@@ -230,7 +235,7 @@ pub(super) async fn take<D: Driver>(
     Ok(outcomes)
 }
 
-/// Returns `None` if the failure was counted, and the inbox will retry the message.
+/// Records a failure. Returns `None` if it was counted, and the inbox will retry the message.
 pub(super) async fn record<D: Driver>(
     consumer: &Settings,
     mode: Mode,

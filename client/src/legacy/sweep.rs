@@ -93,7 +93,8 @@ pub(super) async fn sweep<D: Driver>(
     Ok(swept)
 }
 
-/// Polls in the transaction of the handler, so that no lease is left behind if that is dropped.
+/// Polls and takes one message in the handler's own transaction. If the caller drops that transaction, the lease is
+/// rolled back with it, and does not expire later as if there had been a crash.
 pub(super) async fn take_next<D: Driver>(
     consumer: &Settings,
     transaction: &mut Transaction<'_, D>,

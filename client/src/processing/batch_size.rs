@@ -7,28 +7,31 @@ use crate::lock::lock;
 /// A batch costs the server more than a single take, and only pays off from this size.
 pub(crate) const SMALLEST_BATCH: usize = 4;
 
-/// Single messages that take no longer than this lead to batches.
+/// While messages run one by one, each that takes no longer than this raises the size by `STEP`.
 const FAST_MESSAGE: Duration = Duration::from_millis(50);
 
-/// Batches grow while they take no longer than this. With 50 ms, 16 at once stayed at 4 to 7 messages.
+/// A full batch that takes no longer than this raises the size by one. With a limit of 50 ms, 16 concurrent batches
+/// were measured to stay at only 4 to 7 messages.
 const FAST_BATCH: Duration = Duration::from_millis(150);
 
-/// A batch that takes longer than this shrinks to what would have fitted.
+/// After a batch that takes longer than this, the size falls to the number of messages that would have fitted into this
+/// time.
 const SLOW: Duration = Duration::from_millis(200);
 
-/// Without batches, the size grows by this much for each fast message, unless batches keep failing.
+/// While messages run one by one, the size grows by this much for each fast message. If batches keep failing, the step
+/// is halved each time, down to `SMALLEST_STEP`.
 const STEP: f64 = 0.01;
 const SMALLEST_STEP: f64 = 0.0001;
 
-/// After so many falls, the log says that batches keep failing.
+/// The client warns that batches keep failing when `State::falls` reaches this number.
 const FALLS_TO_WARN: i32 = 3;
 
 /// The current size of batches, which grows slowly and shrinks fast, between 1 and `batch_size`.
 #[derive(Debug)]
 pub(crate) struct BatchSize(Mutex<State>);
 
-/// Counts the reductions of the size. One stall hits all running batches, so a batch lowers the size
-/// only in the generation in which it began.
+/// Counts how often the size has been lowered. A batch may lower the size only if no other batch has done so since it
+/// began. One stall of the server hits all running batches, and must count only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Generation(u64);
 
@@ -47,7 +50,8 @@ impl BatchSize {
         Self::new(4.0, batch_size)
     }
 
-    /// Ten fast handlers come before the first batch, so that slow ones are spread over all workers.
+    /// Starts ten steps below the smallest batch, so ten fast messages come before the first batch. Messages of a slow
+    /// handler then never form a batch, and are spread over all workers.
     pub(crate) fn for_workers(batch_size: usize) -> Self {
         Self::new(3.9, batch_size)
     }
@@ -98,7 +102,8 @@ impl BatchSize {
         }
     }
 
-    /// Takes the number of messages that the batch has reached. Returns `true` once, when batches keep failing.
+    /// Lowers the size. `messages` is how many messages the batch had reached when it failed. Returns `true` if the
+    /// caller should warn that batches keep failing, which happens only once.
     pub(crate) fn after_failed_batch(
         &self,
         generation: Generation,
@@ -119,7 +124,7 @@ impl BatchSize {
 
 impl State {
     fn get(&self) -> usize {
-        // The sum of ten hundredths is rounded down.
+        // Allow for rounding: in floating point, 3.9 plus ten steps of 0.01 is slightly less than 4.
         let size = (self.current + 1e-9) as usize;
         if size < SMALLEST_BATCH { 1 } else { size }
     }

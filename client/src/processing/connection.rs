@@ -1,5 +1,5 @@
-//! Takes connections from a pool, and replaces those that have died, have fallen silent, lead to a
-//! demoted primary, have an outdated library, or were spoiled by a handler.
+//! Takes connections from a pool, and replaces those that have died, no longer answer, lead to a demoted primary, have
+//! an outdated library, or were left unusable by a handler.
 
 use std::mem;
 
@@ -14,15 +14,16 @@ use crate::{
 pub trait Pooled<D>: Send {
     fn driver(&mut self) -> &mut D;
 
-    /// Keeps the pool from handing it out again. It neither waits for the server nor cancels a
-    /// statement, which could be a COMMIT (W40).
+    /// Closes the connection, so that the pool does not hand it out again. It neither waits for the server nor cancels
+    /// the running statement, which could be a COMMIT (W40).
     fn close(self: Box<Self>);
 
-    /// Whether the driver would make a savepoint of the next transaction, whose commit commits nothing.
-    /// tokio-postgres always sends a real BEGIN and COMMIT.
+    /// Whether the driver sees an open transaction. It would then turn our next transaction into a savepoint, whose
+    /// commit commits nothing. This is never true for tokio-postgres, which always sends a real BEGIN and COMMIT.
     fn is_in_transaction(&self) -> bool;
 
-    /// Gives it back if a call is dropped while a handler may have used it.
+    /// Returns the connection to the pool in an unknown state: the call's future was dropped while a handler may have
+    /// been using it. Where possible, the connection is probed first.
     fn release_unchecked(self: Box<Self>);
 }
 
@@ -34,8 +35,12 @@ async fn probe<D: Driver>(connection: &mut (dyn Pooled<D> + '_)) -> Result<(), E
     echo::probe(connection.driver()).await
 }
 
-/// Probes a connection in the background, before the pool can hand it out again. It keeps its slot while its last
-/// statement runs, up to the limit. If it were closed at once, cancelled calls could fill the server with waiting sessions.
+/// Probes a connection in the background, before the pool can hand it out again, and closes it if the probe fails or
+/// takes longer than `limit`.
+///
+/// The probe waits for the connection's last statement, and the connection counts towards the pool's size meanwhile. If
+/// it were closed at once, the pool would open a new one while the old session still runs, and cancelled calls could
+/// fill the server with waiting sessions.
 #[cfg(any(feature = "sqlx", feature = "deadpool", feature = "bb8"))]
 pub(crate) fn release_after_probe<D: Driver>(
     mut connection: Box<dyn Pooled<D>>,
@@ -58,8 +63,8 @@ pub(crate) type Connected<'r, D> = Result<Box<dyn Pooled<D> + 'r>, Error>;
 pub(crate) struct Slot<'r, D, G> {
     connect: &'r (dyn Fn() -> G + Sync),
     current: Option<Box<dyn Pooled<D> + 'r>>,
-    /// The session whose transaction may still hold messages. If its connection is closed, the next
-    /// one ends it.
+    /// The session of the last take, whose transaction may still lock messages. If its connection gets closed, the slot
+    /// terminates that session from the next connection that it takes.
     session: Session,
     /// Whether a handler may have used the connection since the last [`checked`](Self::checked).
     is_lent: bool,
@@ -88,7 +93,8 @@ impl<'r, D, G> Slot<'r, D, G> {
         Self::new(self.connect)
     }
 
-    /// Returns the connection to the pool. If it was closed instead, returns the session that is left.
+    /// Returns the connection to the pool. If the slot has none, because it was closed, returns its session instead,
+    /// which the caller should terminate with `session::end`.
     pub(crate) fn release(&mut self) -> Option<Session> {
         let session = mem::take(&mut self.session);
         self.current.take().is_none().then_some(session)
@@ -137,8 +143,9 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
         }
     }
 
-    /// Returns the result of a transaction, after [`check`](Self::check) if it is an error. Every outcome passes
-    /// here, and counts only if the top-level transaction has ended (W5).
+    /// Passes on the result of a transaction, and calls [`check`](Self::check) if it is an error. A success becomes an
+    /// error if the connection is still inside a transaction, because only a savepoint was released then, and nothing
+    /// was committed (W5). Every outcome must pass through here.
     pub(crate) async fn checked<T>(&mut self, mut result: Result<T, Error>) -> Result<T, Error> {
         if result.is_ok()
             && self
@@ -164,10 +171,12 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
     }
 }
 
-/// Lets a session end itself, because only a new one finds a demoted primary's successor, or loads the new library (W24).
-/// Closing the connection would not reach through PgBouncer, and sqlx cannot close one that is only borrowed.
+/// Makes a session terminate itself, because only a new session finds a demoted primary's successor, or loads the
+/// extension's new library (W24). Closing the connection is not enough: PgBouncer would keep the server's session, and
+/// sqlx cannot close a connection that is only borrowed.
 pub(crate) async fn end_own_session(connection: &mut impl Driver) {
     _ = within(DEADLINE, session::end_own().autocommit(connection)).await;
-    // This fails once the driver has seen the socket close, which is what a pool asks it.
+    // This BEGIN fails, and makes the driver notice that the socket is closed. A pool asks the driver about that, and
+    // then discards the connection.
     _ = connection.begin(None, Nesting::Unchecked).await;
 }

@@ -20,7 +20,7 @@ use crate::{
 /// An error's text is cut after this many characters.
 const LONGEST_ERROR: usize = 8_000;
 
-/// How long a message waits that is not to blame.
+/// How long a message is postponed after a failure of the kind `Blameless`.
 const DELAY_AFTER_OUTAGE: Duration = Duration::from_secs(1);
 
 /// Why a message was not processed.
@@ -37,7 +37,8 @@ pub(crate) enum Kind {
     Ordinary,
     Permanent,
     Postponed(Duration),
-    /// An outage, or a take that was interrupted. It says nothing about the message.
+    /// An outage, or an `inbox_take` that has met a timeout or a conflict. That says nothing about the message, so it
+    /// is postponed without using an attempt.
     Blameless,
 }
 
@@ -63,12 +64,13 @@ impl Failure {
                     None if error.is_disk_full() => Kind::Blameless,
                     None => Kind::Ordinary,
                 };
-                // If the server has ended the session, the rollback may have read why.
+                // If the server has ended the session, our rollback may have received the reason. Add it to the text
+                // (W11).
                 let reason = record_error.iter().find(|it| it.sqlstate().is_some());
                 let reason = reason.map(|it| format!("; the session has ended: {it}"));
                 (kind, describe(source) + &reason.unwrap_or_default())
             }
-            // The inbox ignores this failure if the commit has succeeded.
+            // The COMMIT may have succeeded. Recording a failure is still safe, because the inbox then ignores it (W7).
             Error::CommitUnknown(_) if !error.is_silent() => (Kind::Ordinary, error.to_string()),
             _ if is_transient(error) => (Kind::Blameless, error.to_string()),
             _ => (Kind::Ordinary, error.to_string()),
@@ -88,7 +90,8 @@ impl Failure {
         retries
     }
 
-    /// Returns the text for another try if this error says that the database's encoding lacks a character.
+    /// If recording this failure has raised `error` because the database's encoding lacks a character (22P05), returns
+    /// the failure's text in ASCII, for another try.
     pub(crate) fn text_after(&self, error: &Error) -> Option<String> {
         (error.sqlstate() == Some("22P05")).then(|| as_ascii(&without_nul(&self.text)))
     }
@@ -174,8 +177,12 @@ pub(crate) fn may_be_invalid(error: &Error) -> bool {
         .is_some_and(|it| it.starts_with("22") || it == "42704")
 }
 
-/// Returns whether a take's error is raised instead of recorded. An unknown error may recur for ever, and only
-/// raising it makes that visible, as the broker's lag (W10). A test whose transaction is gone must not go on to commit.
+/// Returns whether `process` returns this error of the inbox's own calls to its caller, instead of storing the message
+/// as failed.
+///
+/// For a broker's message, it returns every error that it cannot classify: such an error may recur for ever, and the
+/// broker's growing lag then shows it (W10). For any message, it returns an error about the wrong transaction state.
+/// For example, a test whose transaction has ended must fail, and not go on to commit something.
 pub(crate) fn is_for_caller(error: &Error, delivery: &Delivery<'_, '_>) -> bool {
     let is_recorded = delivery.is_leased || is_transient(error) || may_be_invalid(error);
     (!is_recorded || error.has_wrong_nesting()) && !matches!(error, Error::Handler { .. })

@@ -27,7 +27,7 @@ pub(crate) trait AnyHandler<'m, D: Driver>: Sync {
 /// Calls the user's handler, and registers each call while it runs.
 pub(crate) struct Invoker<'r, 'm, D: Driver> {
     pub(crate) function: &'r dyn AnyHandler<'m, D>,
-    /// Start times of running handlers, for the workers' liveness check. `None` in the broker's loop.
+    /// The start times of running handlers, for the workers' liveness check. `None` in `process` and `process_batch`.
     pub(crate) start_times: Option<&'r StartTimes>,
 }
 
@@ -52,7 +52,9 @@ impl<'m, D: Driver> Invoker<'_, 'm, D> {
     }
 }
 
-/// Runs a handler for these messages of an inbox. A panic and the `timeout` are failures.
+/// Runs a handler for these messages. It fails without starting the handler if an earlier one is still running for one
+/// of them (W21). A panic and the `timeout` become errors. If a handler of polled messages outlives its lease, that is
+/// logged.
 pub(crate) async fn supervise(
     policy: &Policy,
     shared: &Shared,

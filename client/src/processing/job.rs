@@ -10,7 +10,8 @@ use crate::{
 pub(crate) struct Job<'m> {
     pub(crate) message: Message<'m>,
     is_leased: bool,
-    /// `false` for a plain message, even if its envelope has a context.
+    /// Whether the inbox orders the message by its context. It is `false` for a message that is stored without a
+    /// context, even if `message` has got one back from its envelope (see `Message::envelope`).
     is_ordered: bool,
     /// Why the message cannot be in a batch.
     pub(crate) runs_alone: Option<Alone>,
@@ -25,7 +26,8 @@ pub(crate) enum Alone {
     Suspect,
     /// The message may have made its batch fail.
     Failed,
-    /// The handler has ended the batch's transaction, so it must not run again. The failure is not recorded yet.
+    /// The message's handler has ended its batch's transaction, and may have committed writes since, so it must not run
+    /// again. This failure still has to be recorded.
     Ended(Failure),
 }
 
@@ -79,7 +81,7 @@ impl<'m> Job<'m> {
         matches!(self.runs_alone, Some(Alone::Ended(_)))
     }
 
-    /// A poll returns the messages of a context together, as a *run*.
+    /// Returns whether both jobs belong to the same *run*: the messages of one context, which a poll returns together.
     pub(crate) fn is_in_run_of(&self, other: &Self) -> bool {
         self.is_ordered && other.is_ordered && self.message.context == other.message.context
     }

@@ -1,24 +1,25 @@
-//! What the search of a failed list notes on its jobs (W43).
+//! The notes that `search.rs` leaves on jobs when it splits a bulk handler's failed list into parts (W43).
 
 use std::sync::{Arc, atomic::AtomicUsize};
 
-/// What the failed lists of a job have left on it.
+/// What a job remembers of the failed lists that it has been in.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
-    /// Whether the job is the last of a part.
+    /// Whether the job is the last of a part, so that the next job begins a new list.
     pub(crate) ends_part: bool,
     pub(super) has_met_outage: bool,
-    /// The hints that count towards their limit.
+    /// How many hints have been followed for the job's lists. A hint is an error that names the bad message, and
+    /// `MOST_HINTS` in `search.rs` limits this count.
     pub(super) hints: u8,
-    /// The search of the latest list.
+    /// The search for the bad message of the last failed list that the job was in.
     pub(super) search: Option<Arc<Search>>,
 }
 
-/// Shows whether a failed list had a bad message at all.
+/// Counts down the messages of a failed list as they succeed. If all of them do, the list had no bad message.
 #[derive(Debug)]
 pub(super) struct Search {
     /// The SQLSTATE or the kind of the error. Its text could quote a payload.
     pub(super) reason: String,
-    /// How many messages have not succeeded since.
+    /// How many messages of the list have not succeeded yet.
     pub(super) left: AtomicUsize,
 }

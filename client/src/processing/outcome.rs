@@ -9,7 +9,7 @@ use std::fmt;
 pub enum Outcome {
     /// The handler's writes have been committed.
     Processed,
-    /// The message is a duplicate, or the inbox has stored it until its turn.
+    /// The message is a duplicate, or it has to wait for earlier messages and the inbox has stored it.
     NotTaken,
     /// The handler has failed, and the workers will try again.
     Retry,

@@ -1,4 +1,5 @@
-//! The deadlines of statements that may rightly wait (W28, W40).
+//! The deadlines of statements that can take long without any fault, because they wait for a handler's locks or for the
+//! synchronous standby (W28, W40).
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -12,10 +13,12 @@ use crate::{
     error::{BehindTrial, Error},
 };
 
-/// How long a transaction waits for the trial. A longer wait could cost a transaction its lease or its session, and so an attempt.
+/// How long a transaction waits for the trial COMMIT (see `Commits`) before it fails with an outage. During a longer
+/// wait, its lease could expire or the server could end its idle session, and the message would lose an attempt.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The deadline of one kind of statement. It doubles with each miss in a row.
+/// The deadline of one kind of statement: the lease plus `DEADLINE`. It doubles with each miss in a row, so that a
+/// statement which is only slow succeeds in the end.
 #[derive(Debug, Default)]
 pub(crate) struct Patience {
     misses: AtomicU32,
@@ -33,7 +36,8 @@ impl Patience {
         let result = within(limit, statement).await;
         match &result {
             Ok(_) => self.misses.store(0, Relaxed),
-            // Statements that miss the same deadline count once.
+            // Raise the count from the value at this statement's start, so that concurrent statements which miss the
+            // same deadline double it only once.
             Err(error) if error.is_silent() => _ = self.misses.fetch_max(misses + 1, Relaxed),
             Err(_) => {}
         }
@@ -41,8 +45,9 @@ impl Patience {
     }
 }
 
-/// The COMMITs of one pool. While the synchronous standby is away, each that is given up leaves a waiting
-/// session behind, so after a miss only one at a time is tried: the *trial*.
+/// The COMMITs of one pool. While the synchronous standby is away, each COMMIT that the client gives up leaves a
+/// waiting session in the server. After a COMMIT has missed its deadline, only one at a time is therefore sent, until
+/// one succeeds. That COMMIT is called the *trial*.
 #[derive(Debug, Default)]
 pub(crate) struct Commits {
     patience: Patience,
@@ -50,7 +55,8 @@ pub(crate) struct Commits {
 }
 
 impl Commits {
-    /// Returns at once unless a COMMIT has missed its deadline. Otherwise it waits for the right to be the trial.
+    /// Returns `None` at once unless a COMMIT has missed its deadline. Otherwise it waits for the running trial, and
+    /// fails after `TRIAL_TIMEOUT`. If it returns a guard, the caller's COMMIT is the next trial.
     pub(crate) async fn admit(&self) -> Result<Option<MutexGuard<'_, ()>>, Error> {
         let has_missed = || self.patience.misses.load(Relaxed) > 0;
         if !has_missed() {

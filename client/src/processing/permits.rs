@@ -9,9 +9,9 @@
 //! | 10 seconds plus the holders' longest lease | no call of its own consumer holds a permit | goes on without one |
 //! | 10 seconds | a holder has met an outage meanwhile | fails too |
 //!
-//! In the first case, the holders' handlers may be waiting for this very call. Only one call at a time goes on without
-//! a permit, because the pool has only one free connection. In the second case, each waiting call would otherwise wait
-//! for the timeouts of all those before it.
+//! In the first case, the holders' handlers may be waiting for this very call, which would be a deadlock. Only one call
+//! at a time goes on without a permit, because the pool has only one free connection. In the second case, the database
+//! is unavailable, and each waiting call would otherwise wait for the timeouts of all calls before it.
 
 use std::{
     pin::pin,
@@ -32,19 +32,22 @@ use tracing::warn;
 use super::policy::Policy;
 use crate::{deadline::DEADLINE, error::Error, lock::lock};
 
-/// How often a waiting call looks at a pool on which nothing has succeeded for 10 seconds.
+/// Once no call has succeeded for 10 seconds, a waiting call checks this often whether it should stop waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 tokio::task_local! {
-    /// The pools of which this task, or one that waits for it, holds a permit.
+    /// The pools of which this task holds a permit. A task that `process_batch` spawns inherits its caller's list,
+    /// because the caller waits for it.
     static HELD: Vec<Arc<Permits>>;
 }
 
-/// A fair semaphore. It has no limit until a consumer sets `concurrency`, so other programs keep all their workers.
+/// The permits of one pool, as a fair semaphore. It has no limit until a consumer sets `concurrency`, so a program
+/// without that option can use every connection of its pool.
 #[derive(Debug, Default)]
 pub(crate) struct Permits {
     all: Limit,
-    /// Workers pass this first. It has one permit less, so that their long handlers cannot stop the broker's loop.
+    /// A worker needs a permit of this semaphore before it asks `all`. This one has one permit less, so that workers
+    /// with slow handlers cannot take all permits and stop the broker's loop.
     of_workers: Limit,
     /// Whether a holder of these permits has ever asked for those of another pool.
     calls_other_pools: AtomicBool,
@@ -58,11 +61,11 @@ pub(crate) struct Permit(Vec<OwnedSemaphorePermit>);
 /// Who holds the permits of a pool, and how their transactions have ended.
 #[derive(Debug, Default)]
 struct Usage {
-    /// Includes the call that goes on without a permit.
+    /// One entry for each permit in use, and one for the call that goes on without a permit, if there is such a call.
     holders: Vec<Holder>,
     has_call_without_permit: bool,
-    /// The first permit that was given back since that call began. It stays unused until the call ends, so that a
-    /// connection is free again.
+    /// The first permit that was released while a call runs without a permit. That call uses the pool's free
+    /// connection, so this permit stays unused until the call ends, and a connection is free again.
     withheld: Option<Permit>,
     succeeded_at: Option<Instant>,
     outage_at: Option<Instant>,
@@ -93,7 +96,7 @@ impl Permits {
         self.all.set(count);
     }
 
-    /// Never overtakes anybody who waits for a permit.
+    /// Returns a permit if one is free now. It never overtakes anybody who waits for one.
     pub(crate) fn try_acquire_for_worker(&self) -> Option<Permit> {
         self.all
             .try_add_to(self.of_workers.try_add_to(Permit::default())?)
@@ -129,7 +132,7 @@ impl Permits {
         }
     }
 
-    /// Marks a task that holds one of these permits while its handlers run.
+    /// Adds this pool to `HELD` while the task runs, so that `admit_caller` recognizes calls from the task's handlers.
     pub(crate) fn mark_holder<F: Future>(
         self: &Arc<Self>,
         task: F,
@@ -139,14 +142,16 @@ impl Permits {
         HELD.scope(held, task)
     }
 
-    /// Returns whether the pool has a limit, and the caller may wait for a permit.
-    /// A handler could deadlock if it waited for its own pool, or for a pool whose handlers call other pools too.
+    /// Returns whether the caller must get a permit. It goes on without one if the pool has no limit, or if waiting
+    /// could deadlock. That is so for a handler that already holds a permit of this pool. It is also so for a handler
+    /// of another pool, if this pool's handlers call other pools too.
     pub(crate) fn admit_caller(self: &Arc<Self>) -> bool {
         let admit_handler = |held: &Vec<Arc<Self>>| {
             if held.iter().any(|it| Arc::ptr_eq(it, self)) {
                 return false;
             }
-            // Each writes before it reads, so at least one of two pools that call each other notices.
+            // Set the flag of the caller's pools before reading this pool's. If the handlers of two pools call each
+            // other at the same moment, at least one of them then sees the other's flag.
             for permits in held {
                 permits.calls_other_pools.store(true, SeqCst);
             }
@@ -177,8 +182,8 @@ impl Caller {
         }
     }
 
-    /// A call with tasks of its own never goes on without a permit. It usually comes from a broker's loop, for which
-    /// no handler waits.
+    /// Creates a caller that runs tasks of its own, such as a `process_batch` with `concurrency`. It never goes on
+    /// without a permit, because it is usually a broker's loop, for which no handler waits.
     pub(crate) fn with_tasks(permits: &Arc<Permits>, policy: &Policy) -> Self {
         Self {
             may_go_without: false,
@@ -186,7 +191,7 @@ impl Caller {
         }
     }
 
-    /// Never overtakes anybody who waits for a permit.
+    /// Returns a permit if one is free now. It never overtakes anybody who waits for one.
     pub(crate) fn try_acquire(&self) -> Option<PermitInUse<'_>> {
         let permit = self.permits.all.try_add_to(Permit::default())?;
         Some(self.register(&mut lock(&self.permits.usage), Some(permit)))
@@ -227,8 +232,11 @@ impl Caller {
         }
     }
 
-    /// A call behind its own consumer is most likely one of a crowd, and would take the free connection from handlers
-    /// that are only slow.
+    /// Returns whether this call should stop waiting and go on without a permit. `overdue` is the time without a
+    /// success, beyond the first 10 seconds.
+    ///
+    /// It never does if a call of its own consumer holds a permit. It is then most likely one of many equal calls, for
+    /// which no handler waits, and would take the free connection from handlers that are only slow.
     fn goes_without(&self, usage: &Usage, overdue: Duration) -> bool {
         let may_wait_for_us =
             |it: &Holder| it.consumer != self.holder.consumer && overdue >= it.lease;
@@ -251,7 +259,8 @@ pub(crate) struct PermitInUse<'p> {
 }
 
 impl PermitInUse<'_> {
-    /// Notes how a call's transaction has ended. One without a permit says nothing about the queue.
+    /// Notes whether a call's transaction has succeeded or met an outage, which the waiting calls look at. The call
+    /// without a permit is ignored, because its result does not show whether the queue moves.
     pub(crate) fn note(&self, error: Option<&Error>) {
         let mut usage = lock(&self.permits.usage);
         match error {

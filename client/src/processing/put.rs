@@ -23,7 +23,8 @@ const LONGEST_REPEATING: Duration = Duration::from_secs(30);
 /// A read-only server gets fewer repeats, because new connections may be read-only too.
 const MOST_READ_ONLY_REPEATS: u32 = 4;
 
-/// `inbox_put` deduplicates, so the call can be repeated if the pool's connection is dead, silent or demoted.
+/// Stores a message. If the pool's connection is dead, does not answer or leads to a demoted primary, it tries again on
+/// another one. That is safe, because `inbox_put` deduplicates.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
     policy: &Policy,
     shared: &Shared,

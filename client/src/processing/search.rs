@@ -18,8 +18,10 @@ use crate::{error::Error, lock::lock, name::Name, verdict::Verdict};
 /// A failed list becomes this many parts, so three splits find one message in 500.
 const PARTS: usize = 8;
 
-/// After so many hints, a list is also split into [`PARTS`], which allows one more. Each hint repeats the rest of
-/// its list, so without a limit, 500 bad messages would cost 125,000 takes. They cost 3,900, and 2,000 without hints.
+/// A hint is an error that names the bad message (`Permanent::about`). All messages behind that one then run again, so
+/// 500 bad messages would need 500 + 499 + … = 125,000 takes. After this many hints, we therefore also split the list
+/// into [`PARTS`], and each part may then follow one more hint. That lowers the cost to 3,900 takes. Without any hints,
+/// it is 2,000.
 const MOST_HINTS: u8 = 2;
 
 /// Marks the parts of a failed list.
@@ -48,8 +50,9 @@ pub(super) fn split(list: &mut [Job<'_>], error: &Error) {
     }
 }
 
-/// An outage has no bad message to search for: the first job runs alone, which raises if the outage lasts, and the
-/// rest stay together. After a second outage, each meets it as a single message.
+/// Splits a list that has met an outage, where there is no bad message to search for. The first job runs by itself, and
+/// returns an error to the caller if the outage lasts. The other jobs stay one list. If that list meets an outage too,
+/// each of its jobs runs by itself.
 fn split_after_outage(list: &mut [Job<'_>]) {
     if list[0].marks.has_met_outage {
         return mark_parts(list, 1);
@@ -81,8 +84,9 @@ fn reason_of(error: &Error) -> &str {
     }
 }
 
-/// Warns when all messages of a failed list have succeeded, because no attempt or metric shows such a failure. It
-/// warns once for each reason, so that a single deadlock cannot hide a bug in the handler.
+/// Warns when the last message of a failed list has succeeded like all the others. Such a failure uses no attempt and
+/// is in no metric, so nobody would notice it. The warning comes once for each reason, so that an early deadlock cannot
+/// use up the only warning and hide a bug in the handler.
 pub(super) fn after_outcome(policy: &Policy, shared: &Shared, job: &Job<'_>, outcome: Outcome) {
     if let Some(Search { reason, left }) = job.marks.search.as_deref()
         && matches!(outcome, Outcome::Processed | Outcome::NotTaken)
@@ -102,7 +106,8 @@ mod tests {
     use super::*;
     use crate::{Message, Permanent, processing::bulk};
 
-    /// Returns the transactions and the takes of a poll in which every message fails. `name` gets a list's length.
+    /// Returns how many transactions and takes a list needs if every message fails. `name` gets the length of a failed
+    /// list, and returns the index of the message that its hint names.
     fn cost(messages: usize, name: fn(usize) -> Option<usize>) -> (usize, usize) {
         let job = |id: usize| Job::new(Message::new("", id.to_string(), b""), false);
         let mut jobs = Vec::from_iter((0..messages).map(job));

@@ -16,14 +16,14 @@ pub(crate) struct Shared {
     pub(crate) running: Running,
     /// The Kafka loops' running calls of `identify`.
     pub(crate) identifying: StartTimes,
-    /// The reasons for which lists have failed without a bad message.
+    /// The reasons for which the client has already warned that a list has failed without a bad message.
     pub(crate) logged_reasons: Mutex<HashSet<String>>,
     pub(crate) has_warned_of_test_pool: AtomicBool,
     /// The deadline of polls.
     pub(crate) polls: Patience,
     /// The deadline of the calls that can wait for a handler's locks, such as a take.
     pub(crate) calls: Patience,
-    /// The same for all consumers of an `Inbox`, like `permits`.
+    /// This and `permits` belong to the pool, and are shared by all consumers of an `Inbox`.
     pub(crate) commits: Arc<Commits>,
     pub(crate) permits: Arc<Permits>,
 }

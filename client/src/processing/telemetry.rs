@@ -112,7 +112,8 @@ impl Observation {
         self.measurement.count(&[outcome], failure.map(error_type));
     }
 
-    /// The span gets the outcome of the messages that the handler has had, and the metrics count each message.
+    /// Ends the attempt at a list. Its span gets the outcome of the messages that were passed to the handler, or
+    /// `not_taken` if there were none. The metrics count each message with its own outcome.
     pub(crate) fn end_list(self, outcomes: &[Outcome], failure: Option<&Failure>) {
         let handled = outcomes.iter().find(|&&it| it != Outcome::NotTaken);
         self.record(handled.unwrap_or(&Outcome::NotTaken).name(), failure);

@@ -1,5 +1,5 @@
-//! Lets the broker's reader yield to busy workers (W31). Storing a message is cheaper than processing a
-//! stored one, so a reader that never waited would outrun the workers for good.
+//! Makes the *reader*, the loop that passes the broker's messages to `process`, wait for busy workers (W31). Storing a
+//! message is cheaper than processing a stored one, so if the reader never waited, the workers would never catch up.
 
 use std::{sync::Mutex, time::Duration};
 
@@ -10,8 +10,9 @@ use crate::lock::lock;
 /// How many messages the workers finish for each one that the reader stores.
 const CREDITS_PER_MESSAGE: usize = 2;
 
-/// How long the reader waits for one message, and for a whole batch. Workers that have finished
-/// nothing for `WAIT_PER_MESSAGE` are slow for another reason than the reader.
+/// The longest that the reader waits for each stored message. `LONGEST_WAIT` limits the wait for all messages of a
+/// call. If the workers have finished nothing for this long, the reader is not what slows them down, and it does not
+/// wait.
 pub(super) const WAIT_PER_MESSAGE: Duration = Duration::from_millis(100);
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
@@ -21,7 +22,7 @@ pub(super) const MESSAGES_PER_WAIT: usize =
 
 #[derive(Debug)]
 pub(super) struct Backpressure {
-    /// Finished messages for which the reader has not yet stored any.
+    /// One credit for each message that the workers have finished. The reader spends them when it stores messages.
     credits: Mutex<usize>,
     most_credits: usize,
     changed: Notify,
@@ -36,14 +37,16 @@ impl Backpressure {
         }
     }
 
-    /// Adds credits for finished messages. The workers also report 0 when they may have become idle.
+    /// Adds credits for finished messages. The workers also report 0 when they may have become idle, which wakes a
+    /// waiting reader.
     pub(super) fn report(&self, finished: usize) {
         let mut credits = lock(&self.credits);
         *credits = self.most_credits.min(*credits + finished);
         self.changed.notify_waiters();
     }
 
-    /// Waits until the workers have made up for so many stored messages, or are idle.
+    /// Waits until the workers have finished `CREDITS_PER_MESSAGE` messages for each of the `stored` ones, or are idle,
+    /// or the time is up.
     pub(super) async fn wait(&self, stored: usize, is_busy: impl Fn() -> bool) {
         let mut missing = CREDITS_PER_MESSAGE * stored;
         let waiting = async {

@@ -1,8 +1,9 @@
-//! One suspect at a time in a process, across all its consumers (W20).
+//! Runs one suspect at a time in a process, across all its consumers (W20). A *suspect* is a polled message whose last
+//! lease has expired, so it may have crashed its process.
 //!
-//! A crash counts against a suspect from the moment when it is polled. Polls therefore pass a gate,
-//! which the poll of a suspect closes. The suspect starts when the other polls have ended, and have
-//! given their own suspects back.
+//! From the moment when a suspect is polled, the next crash counts against it, even if another message causes that
+//! crash. Every poll therefore passes a gate, which a worker closes when it has polled a suspect. The suspect starts
+//! when the polls in flight have ended, and have given back any suspects of their own.
 
 use std::{
     sync::{
@@ -20,8 +21,8 @@ use tokio::{
 
 use crate::lock::lock;
 
-/// Polls read, and a suspect writes. The lock is fair, so all who have waited for one suspect poll
-/// before the next one starts.
+/// The gate: each poll holds this lock for reading, and a running suspect holds it for writing. The lock is fair, so
+/// all polls that have waited for one suspect run before the next suspect starts.
 static POLLS: RwLock<()> = RwLock::const_new(());
 static IS_SLOT_TAKEN: AtomicBool = AtomicBool::new(false);
 
@@ -45,7 +46,8 @@ impl SuspectSlot {
         let exclusive = time::timeout(lease / 2, POLLS.write()).await.ok()?;
         let guards = Arc::new(Mutex::new(Some((self, exclusive))));
         let late_guards = Arc::clone(&guards);
-        // The suspect's handler may block its task.
+        // The timer that reopens the gate has a task of its own, because the suspect's handler may block the worker's
+        // task.
         let timer = tokio::spawn(async move {
             time::sleep(lease).await;
             lock(&late_guards).take();
@@ -62,8 +64,8 @@ impl Drop for SuspectSlot {
 
 type Guards = (SuspectSlot, RwLockWriteGuard<'static, ()>);
 
-/// Keeps the gate closed until it is dropped, but for at most one lease, or a handler that hangs would
-/// stop the whole process.
+/// Keeps the gate closed until this value is dropped, but for at most one lease. Otherwise a suspect whose handler
+/// hangs would stop all polls of the process.
 pub(crate) struct Closed {
     guards: Arc<Mutex<Option<Guards>>>,
     timer: JoinHandle<()>,

@@ -1,5 +1,6 @@
-//! Leases stored messages, and gives back those that this process does not finish (W26, W30). If their
-//! leases expired, that would look like a crash, and each would become a suspect.
+//! Leases stored messages, and *gives back* those that this process does not finish: it ends their leases, so that the
+//! next poll can return them (W26, W30). If the leases expired instead, that would look like a crash, and each message
+//! would become a suspect, which has to run by itself (see `gate.rs`).
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -37,7 +38,8 @@ use crate::{
 /// If giving a message back has to wait longer than this, another process is running it.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Limits `Leases::interrupted`, from which nothing removes the messages that another process has finished.
+/// The size at which `Leases::interrupted` is cleared. It could otherwise grow for ever, because nothing removes the
+/// messages that another process has finished.
 const MOST_INTERRUPTED: usize = 20_000;
 
 /// The messages of a poll, or one worker's part of them.
@@ -51,7 +53,8 @@ pub(crate) struct Share {
 
 #[derive(Debug, Clone)]
 enum Abandoned {
-    /// The session of a closed connection, whose open transaction may still lock the runs that follow in the queue.
+    /// The session of a closed connection. Its transaction may still lock the messages that follow in the queue, so it
+    /// is terminated before they are given back.
     Session(Session),
     /// The leased messages of one context, without their content.
     Run(Vec<Message<'static>>),
@@ -59,7 +62,8 @@ enum Abandoned {
 
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
-    /// Whether a poll commits without a round trip of its own, and so also if its answer is lost.
+    /// Whether a poll runs in autocommit, as the sweeps in `legacy/` do. That saves round trips, but the leases are
+    /// then committed even if the answer is lost, and cannot be given back.
     polls_in_one_statement: bool,
     /// What must be given back. The queue stays short, because nothing is polled until it is empty.
     abandoned: Mutex<VecDeque<Abandoned>>,
@@ -69,7 +73,8 @@ pub(crate) struct Leases {
     interrupted: Mutex<HashSet<Option<RecordNumber>>>,
 }
 
-/// The messages of a poll whose COMMIT has no answer. They are abandoned also if the shutdown drops that COMMIT.
+/// The messages of a poll whose COMMIT has not been answered yet. Dropping this value marks them to be given back, so
+/// that also happens if the shutdown drops the future of that COMMIT.
 struct Unconfirmed<'l>(&'l Leases, Vec<Polled>);
 
 impl Drop for Unconfirmed<'_> {
@@ -101,7 +106,8 @@ impl Leases {
         }
     }
 
-    /// Returns due messages, or one suspect. It waits while the process has another suspect, or until the stop.
+    /// Returns due messages, or one suspect. While the process runs another suspect, it first waits at the gate. It
+    /// returns an empty share if `stop` is cancelled meanwhile.
     pub(crate) async fn poll<D: Driver>(
         &self,
         policy: &Policy,
@@ -111,7 +117,8 @@ impl Leases {
         scope: Scope<'_>,
         stop: &CancellationToken,
     ) -> Result<Share, Error> {
-        // Whoever polls for certain contexts is the broker's reader, and must not be held up.
+        // A poll for certain contexts comes from `process_batch` in `legacy/`. It skips the gate, so that it does not
+        // hold up the broker's messages.
         let may_wait = !matches!(scope, Scope::Contexts(_));
         let enter = || async {
             if may_wait {
@@ -182,7 +189,8 @@ impl Leases {
         }
     }
 
-    /// If nobody knows whether the leases are committed, they are given back.
+    /// Commits a poll. If the connection is lost meanwhile, the leases may be committed, so the messages are marked to
+    /// be given back.
     async fn commit<D: Driver>(
         &self,
         transaction: D::Transaction<'_>,
@@ -211,9 +219,12 @@ impl Leases {
         lock(&self.interrupted).remove(&job.message.record);
     }
 
-    /// The inbox could not be told of the first of these messages. Its run is left to its lease if that was
-    /// neither an outage nor a lock, or if its handler has lost the connection twice in a row, and so may be crashing
-    /// the server.
+    /// Deals with a worker's remaining jobs after the first of them could be neither processed nor recorded as failed.
+    /// The jobs of other contexts are marked to be given back.
+    ///
+    /// Those of the first job's context are given back only after an outage or a lock failure. After any other error,
+    /// their lease is left to expire. It is also left to expire if the first job's handler has lost its connection
+    /// twice in a row, because that handler may be crashing the server (W30).
     pub(crate) fn after_error(&self, jobs: &[Job<'_>], error: &Error) {
         let mut runs = jobs.chunk_by(Job::is_in_run_of);
         let Some(run) = runs.next() else {
@@ -256,7 +267,7 @@ impl Leases {
         !lock(&self.abandoned).is_empty()
     }
 
-    /// Gives back what was abandoned. It fails at an outage, and keeps the rest for the next call.
+    /// Gives back what was abandoned. At an outage, it returns the error, and keeps the rest for the next call.
     pub(crate) async fn give_back<D: Driver>(
         &self,
         policy: &Policy,
@@ -275,8 +286,9 @@ impl Leases {
     }
 }
 
-/// Giving back the first message that is still stored ends the leases of the whole run. One that the inbox
-/// ignores has been processed, perhaps by a COMMIT whose answer was lost.
+/// Gives back the polled messages of one context. Postponing the first one that is still stored ends the leases of all
+/// of them. If the inbox ignores a message, that message has been processed, perhaps by a COMMIT whose answer was lost,
+/// and the next one is tried.
 async fn give_back_run<D: Driver>(
     policy: &Policy,
     connection: &mut D,
@@ -284,7 +296,8 @@ async fn give_back_run<D: Driver>(
 ) -> Result<(), Error> {
     let (mut conflicts, mut rest) = (Conflicts::new(), run);
     while let Some(message) = rest.first() {
-        // This connection may lead to another inbox, which must not store the message.
+        // Send no content. The pool may connect to several inboxes, and one that does not have this message must not
+        // store it.
         let delivery = Delivery {
             is_stored: true,
             ..Delivery::new(message)

@@ -6,13 +6,15 @@ use tokio::{sync::Notify, time};
 
 use crate::lock::lock;
 
-/// A poll skips a context that the broker's reader has locked, so an empty one is soon repeated.
+/// The wait after the first empty poll. It is short, because a poll skips a context that `process` has locked for a
+/// moment, so messages may be due all the same.
 const SHORTEST_WAIT: Duration = Duration::from_millis(10);
 
-/// A message from the broker interrupts a longer wait.
+/// If the wait has grown longer than this, a message from the broker ends it.
 const LONG_WAIT: Duration = Duration::from_secs(1);
 
-/// The wait for the next poll: none, then 10 ms, and each further time twice as long. It has one sleeper.
+/// The wait before the next poll. It begins at zero, is then 10 ms, and doubles each further time, up to
+/// `poll_interval`. Only one task at a time may sleep on it.
 #[derive(Debug, Default)]
 pub(crate) struct PollWait {
     wait: Mutex<Duration>,
@@ -43,8 +45,8 @@ impl PollWait {
         self.limit(SHORTEST_WAIT);
     }
 
-    /// The broker's message may have been stored, or have released others. Neither should wait for
-    /// a long `poll_interval`.
+    /// Ends a wait that is longer than `LONG_WAIT`, after a message from the broker. That message may have been stored,
+    /// or have released stored ones, and those should not wait for a long `poll_interval`.
     pub(crate) fn end_if_long(&self) {
         if *lock(&self.wait) > LONG_WAIT {
             self.end();

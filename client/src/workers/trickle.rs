@@ -1,11 +1,13 @@
 //! Lets a bulk consumer's workers collect messages that are released one by one (W44). A list has a fixed cost, so
 //! polling without a pause would spend the server's time on lists of one or two messages.
 //!
-//! A short poll is a *trickle*, and starts a pause. When its list has finished, the workers *follow up* with one poll
-//! at once. If that returns a context of the list again, the context has a backlog, and the pause ends.
+//! A poll with few messages is a *trickle*, and starts a pause. When its list has finished, the workers still poll once
+//! more at once, which is the *follow-up*. If the follow-up returns a context of that list again, the context has a
+//! backlog, and the pause ends.
 //!
-//! The follow-up misses a busy context if the broker's reader has locked it just then. A context of the last two polls
-//! that found anything therefore counts too. Otherwise the reader would store its messages faster than they drain.
+//! A follow-up misses a busy context if the *reader*, the loop that passes the broker's messages to `process`, has
+//! locked it just then. A poll therefore also counts as a backlog if it returns a context of the last two polls that
+//! found anything. Otherwise the reader would store that context's messages faster than the workers process them.
 
 use std::{collections::HashSet, mem, sync::Mutex, time::Duration};
 
@@ -21,8 +23,8 @@ use crate::{
 
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// After a crash, polls alternate between one suspect and a few other messages. For so long after a suspect, they count
-/// as a backlog.
+/// For this long after a suspect (see `gate.rs`), every poll counts as a backlog. After a crash, polls alternate
+/// between one suspect and a few other messages, so they are short although thousands of messages may be due.
 const AFTER_SUSPECT: Duration = Duration::from_secs(1);
 
 pub(super) type Contexts = HashSet<Option<String>>;
@@ -30,17 +32,19 @@ pub(super) type Contexts = HashSet<Option<String>>;
 /// What a poll has found.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Flow {
-    /// The broker's reader yields to it. All polls for a single-message handler count as this.
+    /// More messages are probably due, so the workers do not pause, and the reader waits for them (W31). All polls
+    /// count as this unless the consumer has a bulk handler.
     #[default]
     Backlog,
     Trickle,
-    /// A trickle in a follow-up. It gets none of its own, or there would never be a pause.
+    /// A trickle that a follow-up has found. It gets no follow-up of its own, or there would never be a pause.
     LateTrickle,
 }
 
 #[derive(Debug)]
 pub(super) struct Trickle {
-    /// A poll with fewer messages is short. For a single-message handler, none is.
+    /// A poll with fewer messages than this is short. It is 0 unless the consumer has a bulk handler, so that no poll
+    /// is short.
     enough: usize,
     pause: Duration,
     state: Mutex<State>,
@@ -51,13 +55,14 @@ pub(super) struct Trickle {
 struct State {
     paused_until: Option<Instant>,
     suspect_at: Option<Instant>,
-    /// Whether a `put` or a finished list is waiting for a poll. That goes before the pause.
+    /// Whether a `put` or a finished list has asked for a poll. That poll runs at once, even during the pause.
     owes_poll: bool,
-    /// Until that follow-up has ended, the reader yields, and so keeps its locks off it.
+    /// Whether the list of a backlog has finished, and its follow-up has not ended yet. The workers count as busy
+    /// meanwhile, so the reader waits, and does not lock the contexts that the follow-up looks for.
     follows_backlog: bool,
-    /// Those of the lists that the next poll follows up.
+    /// The contexts of the finished lists that the next poll follows up.
     finished: Contexts,
-    /// Those of the last two polls that found any, the older first.
+    /// The contexts of the last two polls that found any messages, the older poll first.
     recent: [Contexts; 2],
 }
 
@@ -126,7 +131,7 @@ impl Trickle {
         }
     }
 
-    /// The worker that calls this polls next, so no other is woken.
+    /// Asks for a follow-up after a finished list. It wakes no worker, because the calling worker polls next.
     pub(super) fn follow_up(&self, flow: Flow, contexts: Contexts) {
         let mut state = lock(&self.state);
         state.owes_poll |= !contexts.is_empty();
@@ -149,7 +154,7 @@ impl Trickle {
         state.paused_until.filter(is_paused)
     }
 
-    /// Waits for the end of the pause. It has one sleeper.
+    /// Waits for the end of the pause. Only one task at a time may call this.
     pub(super) async fn sleep(&self) {
         while let Some(end) = self.paused_until() {
             _ = time::timeout_at(end, self.interrupted.notified()).await;

@@ -19,7 +19,8 @@ const BUCKETS: [f64; 14] = [
     0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0,
 ];
 
-/// Headers of this length stay below the inbox's limit of 1 MiB, however jsonb prints them.
+/// Longer headers get no trace context, because it might take them over the inbox's limit of 1 MiB. Up to this length,
+/// they stay below that limit, however much longer jsonb prints them.
 const LONGEST_TRACED_HEADERS: usize = 16_384;
 
 /// Returns the trace context that headers name.
@@ -34,8 +35,9 @@ fn context_in(headers: &Json) -> Option<Context> {
     is_valid.then_some(context)
 }
 
-/// Adds the current trace context, without baggage, to a message that has none, so that its retries belong
-/// to that trace. One without an id stays as it is, because the inbox recognizes it by its content and headers.
+/// Adds the current trace context, without baggage, to a message that has none, so that its retries belong to that
+/// trace. A message without an id stays as it is: the inbox recognizes its redelivery by its content and headers, so
+/// those must not vary.
 pub(crate) fn with_trace_context(mut message: Message<'_>) -> Message<'_> {
     let current = Span::current().context().span().span_context().clone();
     if !current.is_valid()
@@ -67,7 +69,8 @@ pub(crate) fn with_trace_context(mut message: Message<'_>) -> Message<'_> {
     message
 }
 
-/// Moves a span into the trace that the headers name. If the current span is in that trace, it is the closer parent.
+/// Moves a span into the trace that the headers name. If the current span is already in that trace, it stays the
+/// parent.
 pub(super) fn join_trace(span: &Span, headers: &Json) {
     let trace_of = |context: &Context| context.span().span_context().trace_id();
     if let Some(named) = context_in(headers)
@@ -93,7 +96,8 @@ impl Measurement {
     pub(super) fn start(span: &Span, consumer: &str) -> Self {
         span.record("otel.name", format!("process {consumer}"));
         span.record("otel.kind", "consumer");
-        // As fields of the span, these attributes would be in each line that a handler logs.
+        // These are set as attributes and not as fields of the span, because fields appear in each line that a handler
+        // logs.
         ATTRIBUTES
             .iter()
             .for_each(|&(name, value)| span.set_attribute(name, value));
