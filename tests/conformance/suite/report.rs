@@ -13,10 +13,10 @@ pub struct Report {
     failures: Mutex<Vec<(u32, String)>>,
 }
 
-/// Returns the rule's first words, which the manual prints in bold.
+/// Returns the rule's heading in the manual, without its number.
 fn title(rule: u32) -> Option<&'static str> {
-    let (_, text) = MANUAL.split_once(&format!("- **W{rule}. "))?;
-    Some(text.split_once("**")?.0.trim_end_matches(['.', ',', ':']))
+    let (_, text) = MANUAL.split_once(&format!("\n### W{rule}. "))?;
+    text.lines().next()
 }
 
 impl Report {

@@ -333,7 +333,7 @@ fn side_by_side(example: Example, edition: Edition, is_of_kind: fn(&Steps) -> bo
 fn each_rule_of_the_manual_has_a_case() {
     let in_manual: BTreeSet<u32> = MANUAL
         .lines()
-        .filter_map(|line| line.strip_prefix("- **W")?.split('.').next()?.parse().ok())
+        .filter_map(|line| line.strip_prefix("### W")?.split('.').next()?.parse().ok())
         .collect();
     assert_eq!(in_manual, CASES.iter().map(|case| case.rule).collect());
 }
