@@ -10,7 +10,8 @@ need libpq-dev # Diesel links to it
 mkdir -p "$target/other-drivers"
 cd "$target/other-drivers"
 cp "$root"/tests/programs/other-drivers/* .
-awk '/^#/ { is_wanted = /Diesel/ } /^```/ { is_code = !is_code; next } is_wanted && is_code' "$root/docs/rust.md" >page.rs
+awk '/^#/ { is_wanted = /Diesel/ } /^```/ { is_code = !is_code; next } is_wanted && is_code' \
+    "$root/docs/rust-reference.md" >page.rs
 
 # As in a user's project, the lock file has the old deadpool before the client is added.
 cargo generate-lockfile --quiet

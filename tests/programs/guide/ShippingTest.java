@@ -13,7 +13,10 @@ import org.springframework.boot.test.system.CapturedOutput;
 import org.springframework.boot.test.system.OutputCaptureExtension;
 import org.springframework.jdbc.core.JdbcTemplate;
 
-/** Tests "Release conditions" of docs/spring.md. With the properties of the page's own test, both share an application. */
+/**
+ * Tests "Release conditions" of docs/spring-reference.md. With the properties of the guide's test, both share an
+ * application.
+ */
 @SpringBootTest(properties = {
     "spring.datasource.url=${TEST_DATASOURCE_URL}", "spring.kafka.listener.auto-startup=false", "inbox.workers.enabled=false"})
 @ExtendWith(OutputCaptureExtension.class)

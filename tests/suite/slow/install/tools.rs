@@ -164,7 +164,10 @@ fn pglite_runs_the_inbox() {
     project.write("inbox.sql", INBOX_SQL);
     project.write(
         "test.mjs",
-        recipe(include_str!("../../../../docs/node.md"), "import assert"),
+        recipe(
+            include_str!("../../../../docs/node-reference.md"),
+            "import assert",
+        ),
     );
     project.run("node test.mjs");
 }
