@@ -274,7 +274,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     }
 
     private <T> T inOwnTransaction(List<Delivery> deliveries, Supplier<T> call) {
-        return Unstored.track(deliveries.size(), () -> {
+        return Unstored.track(() -> {
             caller.checkNotBlocking();
             return listeners.withoutSkipping(deliveries.get(0).message().id(), call);
         });

@@ -38,10 +38,12 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
         if (settings.prefersBatches() && takes(endpoint, Iterable.class) && endpoint.getBatchListener() == null) {
             ((MethodKafkaListenerEndpoint<?, ?>) endpoint).setBatchListener(true);
         }
-        if (endpoint instanceof MethodKafkaListenerEndpoint<?, ?> annotated) limitErrorHandler(annotated);
-        methods(endpoint).stream().filter(KafkaContainers::isAsynchronous).forEach(it -> log.warn(
+        var asynchronous = methods(endpoint).stream().filter(KafkaContainers::isAsynchronous).toList();
+        asynchronous.forEach(it -> log.warn(
             "the listener {}.{} is asynchronous, so an outage can lose its records: let it call the inbox in its own thread,"
                 + " and return void", it.getDeclaringClass().getName(), it.getName()));
+        // Spring cannot repeat the record of an asynchronous listener, so only its own errorHandler can still save that.
+        if (asynchronous.isEmpty() && endpoint instanceof MethodKafkaListenerEndpoint<?, ?> annotated) limitErrorHandler(annotated);
         var properties = super.createContainerInstance(endpoint).getContainerProperties();
         return new KafkaContainer(getConsumerFactory(), properties, started);
     }

@@ -51,14 +51,14 @@ final class KafkaInterceptors implements RecordInterceptor<Object, Object>, Batc
     @Override
     public ConsumerRecord<Object, Object> intercept(
             ConsumerRecord<Object, Object> record, Consumer<Object, Object> consumer) {
-        Unstored.begin(1);
+        Unstored.begin();
         return record;
     }
 
     @Override
     public ConsumerRecords<Object, Object> intercept(
             ConsumerRecords<Object, Object> records, Consumer<Object, Object> consumer) {
-        Unstored.begin(records.count());
+        Unstored.begin();
         return records;
     }
 

@@ -1,5 +1,6 @@
 package sequentialinbox;
 
+import java.sql.SQLException;
 import java.util.Collections;
 import java.util.Map;
 import java.util.Objects;
@@ -16,36 +17,31 @@ import java.util.function.Supplier;
  */
 final class Unstored {
     /**
-     * What has happened since the container has called the listener.
-     *
-     * @param left how many of the listener's records the inbox has not confirmed yet
-     * @param hasFailed whether a call of the inbox has thrown
+     * Whether a call of the inbox has thrown since the container has called the listener. It is null unless this thread
+     * runs a listener of the starter's factories.
      */
-    private record Progress(int left, boolean hasFailed) {}
-
-    /** Null unless this thread runs a listener of the starter's factories. */
-    private static final ThreadLocal<Progress> PROGRESS = new ThreadLocal<>();
+    private static final ThreadLocal<Boolean> HAS_FAILED = new ThreadLocal<>();
     /** The exceptions that the inbox has thrown, each with its advice for the log. */
     private static final Map<Throwable, String> THROWN = Collections.synchronizedMap(new WeakHashMap<>());
 
     private Unstored() {}
 
-    /** The container is about to pass so many records to the listener, in this thread. */
-    static void begin(int records) {
-        PROGRESS.set(new Progress(records, false));
+    /** The container is about to call the listener, in this thread. */
+    static void begin() {
+        HAS_FAILED.set(false);
     }
 
     static void end() {
-        PROGRESS.remove();
+        HAS_FAILED.remove();
     }
 
-    /** Runs a call that processes or stores so many messages, and notes whether it has succeeded. */
-    static <T> T track(int messages, Supplier<T> call) {
-        var before = PROGRESS.get();
+    /** Runs a call that processes or stores messages, and notes whether it has failed. */
+    static <T> T track(Supplier<T> call) {
+        var before = HAS_FAILED.get();
         try {
             var result = call.get();
             // This overwrites the notes of the calls that a handler has made, which concern only that handler.
-            if (before != null) PROGRESS.set(new Progress(before.left - messages, before.hasFailed));
+            if (before != null) HAS_FAILED.set(before);
             return result;
         } catch (RuntimeException error) {
             throw note(error, Advice.about(error));
@@ -54,21 +50,26 @@ final class Unstored {
 
     /** Notes that this exception leaves a message unstored, and returns the exception. */
     static RuntimeException note(RuntimeException error, String advice) {
-        var progress = PROGRESS.get();
-        if (progress != null) PROGRESS.set(new Progress(progress.left, true));
+        if (HAS_FAILED.get() != null) HAS_FAILED.set(true);
         THROWN.put(error, advice);
         return error;
     }
 
     /**
-     * Whether the listener's records must be repeated after its exception. That includes an outage of the database
-     * before the listener has reached the inbox, as when the transaction of a {@code @Transactional} listener begins.
+     * Whether the listener's records must be repeated after its exception. That includes each outage that the listener
+     * meets by itself: it may have kept the listener from a call of the inbox, or have rolled one back.
      */
     static boolean mustRepeat(Throwable error) {
-        var chain = Errors.chain(error);
-        if (chain.stream().anyMatch(THROWN::containsKey)) return true;
-        var progress = PROGRESS.get();
-        return progress != null && (progress.hasFailed || (progress.left > 0 && chain.stream().anyMatch(Errors::isOutage)));
+        return Boolean.TRUE.equals(HAS_FAILED.get())
+            || Errors.chain(error).stream().anyMatch(it -> THROWN.containsKey(it) || Errors.isOutage(it) || isEvicted(it));
+    }
+
+    /**
+     * Whether Hikari has closed a broken connection. The rollback of a {@code @Transactional} listener then fails with this
+     * error, which has no SQLSTATE, and Spring throws it instead of the one that has shown the outage.
+     */
+    private static boolean isEvicted(Throwable error) {
+        return error instanceof SQLException sql && sql.getSQLState() == null && "Connection is closed".equals(sql.getMessage());
     }
 
     /** Returns the end of a line for the log. It is empty for a listener's own SQL, which the advice would not fit. */

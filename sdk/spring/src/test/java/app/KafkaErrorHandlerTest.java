@@ -57,6 +57,11 @@ class KafkaErrorHandlerTest extends WithApplication {
             body.accept(record);
             acknowledgment.acknowledge();
         }
+
+        @KafkaListener(topics = "future", containerFactory = "inboxListeners", errorHandler = "drop")
+        CompletableFuture<Void> listenAsynchronously(ConsumerRecord<byte[], byte[]> record) {
+            return CompletableFuture.runAsync(() -> body.accept(record));
+        }
     }
 
     @KafkaListener(topics = "class", containerFactory = "inboxListeners", errorHandler = "drop")
@@ -140,13 +145,41 @@ class KafkaErrorHandlerTest extends WithApplication {
         });
     }
 
+    @Test
+    void anOutageBetweenTwoCallsOfTheInboxIsRepeated() throws InterruptedException {
+        var isFirst = new AtomicBoolean(true);
+        var earlier = inbox.consumer("earlier", message -> {});
+        assertDropsNothing("record", record -> {
+            earlier.process(Message.unordered(record));
+            if (isFirst.getAndSet(false)) loseConnection();
+            process(record);
+        });
+    }
+
+    /** The rollback fails too, and its exception hides the first one. */
+    @Test
+    void aConnectionThatIsLostInTheListenersTransactionIsRepeated() throws InterruptedException {
+        var isFirst = new AtomicBoolean(true);
+        assertDropsNothing("record", record -> app.getBean(TransactionTemplate.class).executeWithoutResult(status -> {
+            consumer.putInTransaction(Message.unordered(record));
+            if (record.offset() == 1 && isFirst.getAndSet(false)) loseConnection();
+        }));
+    }
+
+    /** Spring would not repeat the record, so an errorHandler that saves it elsewhere must still get it. */
+    @Test
+    void thatOfAnAsynchronousListenerGetsTheInboxsErrors() throws InterruptedException {
+        deliver("future", record -> consumer.process(new Message("id", "undeclared", null)));
+        assertEquals(2, app.getBean(ErrorHandler.class).dropped.size());
+    }
+
     /** The handler's own call of the inbox fails too, but the inbox stores that failure with the handler's message. */
     @Test
-    void itGetsAnyErrorOnceTheRecordIsStored() throws InterruptedException {
+    void itGetsTheListenersOwnErrorAfterAFailedHandler() throws InterruptedException {
         var calling = inbox.consumer("calling", message -> consumer.process(new Message("id", "undeclared", null)));
         deliver("record", record -> {
             calling.process(Message.unordered(record));
-            if (countLog("will be repeated") == 0) loseConnection();
+            throw new NumberFormatException();
         });
         assertEquals(2, app.getBean(ErrorHandler.class).dropped.size());
     }
