@@ -352,3 +352,20 @@ impl Limit {
         permit
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_allows_for_the_lease_of_a_worker_of_any_consumer() {
+        let (permits, lease) = (Arc::<Permits>::default(), Duration::from_secs(300));
+        permits.limit(2);
+        let permit = permits.try_acquire_for_worker().expect("a permit");
+        let _worker = permits.use_for_worker(permit, lease);
+        let caller = Caller::new(&permits, &Policy::new("orders".to_owned()));
+        assert!(caller.try_acquire().is_none());
+        assert!(!caller.goes_without(&lock(&permits.usage), lease / 2));
+        assert!(caller.goes_without(&lock(&permits.usage), lease));
+    }
+}
