@@ -1,4 +1,7 @@
 // Runs the contexts of one processBatch() call in parallel (W42).
+//
+// Messages with the same context or the same id form a *group*, and run one after the other. Each *task* takes a *share*
+// of one or more whole groups, and runs it on a connection of its own.
 
 import type { Pool } from "pg";
 import { MIN_BATCH } from "./batch-size.js";
@@ -19,14 +22,15 @@ interface Entry {
 export async function processAll(jobs: Job[], processor: Processor, pool: Pool, settings: Settings): Promise<Outcome[]> {
   const entries = jobs.map((job, index) => ({ job, index }));
   const caller = new Caller(pool, settings, { mayGoWithout: settings.concurrency === 1 });
-  // The savepoints of two tasks would alternate on a test's connection.
-  const concurrency = settings.testPool || !caller.needsPermits ? 1 : settings.concurrency;
-  // At SERIALIZABLE, even unrelated takes conflict. A crash would count against each suspect that is running (W20).
+  const concurrency = maxTasks(caller, settings);
+  // At SERIALIZABLE, even the transactions of unrelated contexts would conflict. A message with `alone` may have crashed a
+  // process, and the next crash would count against each such message that is running (W20).
   const isSequential = concurrency === 1 || settings.isolation === "serializable" || jobs.some((it) => it.runsAlone);
   const groups = isSequential ? [entries] : groupsOf(entries);
   const worthwhile = settings.isBulk ? Math.max(Math.floor(jobs.length / MIN_MESSAGES_PER_TASK), 1) : Infinity;
-  const tasks = Math.min(concurrency, worthwhile, groups.length, caller.totalPermits);
-  // What is left of shares between their transactions. Merged with other groups, the parts of a search would get mixed.
+  const tasks = Math.min(concurrency, worthwhile, groups.length);
+  // What is left of each share between two of its transactions. It is never merged with other groups, because that would
+  // mix up the parts of a failed list.
   const begun: Entry[][] = [];
   const outcomes: Outcome[] = [];
   const errors: unknown[] = [];
@@ -35,18 +39,18 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
   let unfinished = jobs.length;
 
   async function processNext(share: Entry[], isOnlyTask: boolean): Promise<Outcome[]> {
-    // If the processor connected, it would postpone a message after a refusal, although another task could run it.
+    // With several tasks, we connect here. If the processor got no connection, it would postpone the message, although
+    // another task could run it.
     const connected = isOnlyTask ? undefined : await processor.inbox.connect();
     return processor.processNext(share.slice(0, settings.batchSize).map((it) => it.job), connected);
   }
 
   /**
-   * Runs one message, batch or list, and returns whether the task can go on. A permit lasts no longer, or workers and
-   * other calls would wait for a whole context.
+   * Runs one message, batch or list, and returns whether the task can go on. The task then gives up its permit, or
+   * workers and other calls would have to wait for a whole context.
    */
   async function step(isOnlyTask: boolean): Promise<boolean> {
-    const size = Math.min(processor.size, Math.ceil(jobs.length / tasks));
-    const share = begun.pop() ?? takeShare(groups, settings.isBulk || size >= MIN_BATCH ? size : 1);
+    const share = begun.pop() ?? takeShare(groups, shareSize(processor, settings.isBulk, Math.ceil(jobs.length / tasks)));
     if (share.length === 0 || errors.length > 0) return false;
     try {
       const next = await caller.note(processNext(share, isOnlyTask));
@@ -75,22 +79,33 @@ export async function processAll(jobs: Job[], processor: Processor, pool: Pool, 
   return outcomes;
 }
 
-/** Returns the longest first. Contexts that share an id are one group, so that the first delivery of that id wins. */
+/** Returns how many transactions may run at once. With testPool, the savepoints of two would alternate on one connection. */
+export function maxTasks(caller: Caller, { concurrency, testPool }: Settings): number {
+  return testPool || !caller.needsPermits ? 1 : Math.min(concurrency, caller.totalPermits);
+}
+
+/** Returns how many of the wanted messages fit into one transaction. Too few for a batch go one by one. */
+export function shareSize(processor: Processor, isBulk: boolean, wanted: number): number {
+  const size = Math.min(processor.size, wanted);
+  return isBulk || size >= MIN_BATCH ? size : 1;
+}
+
+/** Returns the longest group first. Contexts that share an id are one group, so that the first delivery of that id wins. */
 function groupsOf(entries: Entry[]): Entry[][] {
   const byKey = new Map<string, Entry[]>();
   for (const entry of entries) {
-    const found = new Set(keysOf(entry).map((key) => byKey.get(key) ?? []));
+    const found = new Set(keysOf(entry.job).map((key) => byKey.get(key) ?? []));
     const [group = [], other = []] = longestFirst(found);
     for (const joining of [...other, entry]) {
       group.push(joining);
-      for (const key of keysOf(joining)) byKey.set(key, group);
+      for (const key of keysOf(joining.job)) byKey.set(key, group);
     }
   }
   return longestFirst(new Set(byKey.values()));
 }
 
-/** A job has its id and context as they reach the database. */
-function keysOf({ job }: Entry): string[] {
+/** Jobs with a common key run one after the other. Their ids and contexts are compared as they reach the database. */
+export function keysOf(job: Job): string[] {
   const { id, context = null } = job.message;
   return context === null ? [`id ${id}`] : [`id ${id}`, `context ${context}`];
 }

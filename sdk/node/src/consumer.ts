@@ -3,6 +3,7 @@ import { Backpressure } from "./backpressure.js";
 import { BatchSize, MIN_BATCH } from "./batch-size.js";
 import { listHandlerOf } from "./bulk.js";
 import { processAll } from "./concurrency.js";
+import type { Host } from "./dispatcher.js";
 import { mayBeInvalid, wrongType } from "./errors.js";
 import { checkHandler, Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
@@ -25,8 +26,9 @@ import { Workers } from "./workers.js";
  */
 const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 
-interface Internals {
-  readonly settings: Settings;
+interface Internals extends Host {
+  /** Whether a subclass or a wrapper has replaced processBatch(). */
+  readonly overridesProcessBatch: boolean;
   /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
   cancelCalls(): void;
   /**
@@ -41,7 +43,15 @@ export let internalsOf: (consumer: Consumer) => Internals;
 
 export class Consumer {
   static {
-    internalsOf = (consumer) => ({ settings: consumer.#settings, cancelCalls: () => consumer.#cancelCalls(), stalled: consumer.#stalled });
+    internalsOf = (consumer) => ({
+      pool: consumer.#database.pool,
+      settings: consumer.#settings,
+      stalled: consumer.#stalled,
+      overridesProcessBatch: consumer.processBatch !== ownProcessBatch,
+      newProcessor: () => consumer.#newProcessor(MIN_BATCH),
+      considerWorkers: (outcomes) => consumer.#considerWorkers(outcomes),
+      cancelCalls: () => consumer.#cancelCalls(),
+    });
   }
 
   readonly #database: Database;
@@ -209,5 +219,5 @@ export class Consumer {
 }
 
 // If a subclass or a wrapper replaces process() or poll(), work() calls the replacement. With a replaced process(), it
-// uses no batches, so that the replacement sees every message.
-const { process: ownProcess, poll: ownPoll } = Consumer.prototype;
+// uses no batches, so that the replacement sees every message. Likewise, consume() calls a replaced processBatch().
+const { process: ownProcess, poll: ownPoll, processBatch: ownProcessBatch } = Consumer.prototype;

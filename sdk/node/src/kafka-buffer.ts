@@ -50,6 +50,6 @@ export class RecordBuffer {
   }
 }
 
-export function bytesOf({ key, value, headerEntries }: KafkaRecord): number {
+function bytesOf({ key, value, headerEntries }: KafkaRecord): number {
   return headerEntries.reduce((sum, [, it]) => sum + (it?.length ?? 0), (key?.length ?? 0) + (value?.length ?? 0));
 }

@@ -4,6 +4,7 @@
 // client: a member that could not leave would hold its partitions until its session has timed out.
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
+import type { Receipt } from "./dispatcher.js";
 import { assignerFor } from "./kafka-assigner.js";
 import { RecordBuffer } from "./kafka-buffer.js";
 import { connectionAdviceFor, isFatal, textOf } from "./kafka-errors.js";
@@ -24,6 +25,9 @@ const [DEFAULT_RETRIES, DEFAULT_RETRY_DELAY_MS] = [3, 1000];
 /** The log gets a line this often while the client goes on retrying. */
 const RETRY_LOG_MS = 5000;
 
+/** By `keyOf`. */
+type Offsets = Map<string, Kafka.CommitOptionsPartition>;
+
 export class Reader {
   readonly #library: Library;
   readonly #kafka: Kafka.Consumer;
@@ -34,7 +38,7 @@ export class Reader {
   readonly #settings: Settings;
   readonly #onFatal: (error: unknown) => void;
   /** For each partition, the offset behind the last record that the inbox has, until it is committed. */
-  #delivered = new Map<string, Kafka.CommitOptionsPartition>();
+  #delivered: Offsets = new Map();
   /** Where each partition has first started. If it has no committed offset, a second "latest" would skip records. */
   readonly #starts = new Map<string, bigint>();
   readonly #readable = new Bell();
@@ -93,29 +97,29 @@ export class Reader {
         warn(this.#settings, `Kafka no longer has the offset of ${place}, so unread records may be lost`);
       }),
     ];
+    const handlersEnded = this.#polls.run();
     while (!stop.aborted) {
       this.#interruption = new AbortController();
       const opened = this.#openStream().catch(this.#onError);
       await unlessAborted(stop, opened);
       await this.#read(this.#interruption.signal);
+      // If only the stream has failed, the dispatcher goes on. The next stream repeats its records, as duplicates.
+      if (stop.aborted) await handlersEnded;
       await waitAtMost(WIND_DOWN_MS, Promise.all([opened, this.#upkeep]).then(() => this.#commit()));
       await this.#closeStream();
       await pause(REOPEN_MS, stop);
     }
+    await handlersEnded;
     for (const withdraw of listeners) withdraw();
     await this.#leave();
   }
 
   async #read(interrupted: AbortSignal): Promise<void> {
     while (!interrupted.aborted) {
-      const delivered = this.#delivered; // #startAnew() may replace it during the poll
+      const delivered = this.#delivered; // #startAnew() may replace it before the poll has finished
       const records = this.#buffer?.takePoll() ?? [];
       if (records.length === 0) await this.#readable.wait(Infinity);
-      else if (await this.#polls.deliver(records, interrupted)) {
-        for (const { topic, partition, offset, leaderEpoch } of records) {
-          delivered.set(keyOf(topic, partition), { topic, partition, offset: offset + 1n, leaderEpoch });
-        }
-      }
+      else await this.#polls.deliver(records, (it) => receiptFor(it, delivered), interrupted);
     }
   }
 
@@ -229,4 +233,15 @@ export class Reader {
     this.#interruption.abort();
     this.#readable.ring();
   }
+}
+
+/** The receipt keeps only each partition's next offset, and adds that to `delivered`. */
+function receiptFor(records: Kafka.Message[], delivered: Offsets): Receipt {
+  const offsets: Offsets = new Map();
+  for (const [index, { topic, partition, offset, leaderEpoch }] of records.entries()) {
+    const next = records[index + 1];
+    if (next?.partition === partition && next.topic === topic) continue;
+    offsets.set(keyOf(topic, partition), { topic, partition, offset: offset + 1n, leaderEpoch });
+  }
+  return () => offsets.forEach((it, key) => delivered.set(key, it));
 }

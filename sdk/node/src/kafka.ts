@@ -3,8 +3,9 @@
 import { Consumer, internalsOf } from "./consumer.js";
 import { wrongType } from "./errors.js";
 import { loadLibrary } from "./kafka-library.js";
+import type { Identify } from "./kafka-messages.js";
 import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka-options.js";
-import { Polls, type Identify } from "./kafka-polls.js";
+import { Polls } from "./kafka-polls.js";
 import { Reader } from "./kafka-reader.js";
 import { listenForSignals, onAbort } from "./signals.js";
 import { after, clearTimeout } from "./time.js";
@@ -19,11 +20,15 @@ export interface ConsumeOptions {
 }
 
 /**
- * Passes the topics' records to processBatch(), commits their offsets, and runs the consumer's workers. A message's id
+ * Passes the topics' records to the consumer, commits their offsets, and runs the consumer's workers. A message's id
  * is the header `id`, its context the Kafka key, and its type the topic's name.
  *
+ * With a `concurrency` above 1, it reads on while earlier messages run, so a slow message holds back only those with its
+ * context or its id. Otherwise it passes each poll to processBatch(), and finishes it before the next. It does that also
+ * with the `isolation` "serializable", and if a subclass overrides processBatch().
+ *
  * The call survives outages of the database and of Kafka. It resolves after the stop, and rejects with a fatal error of
- * Kafka or an error of work(). Either way, the running poll finishes first, for at most `shutdownTimeoutMs`.
+ * Kafka or an error of work(). Either way, the running handlers finish first, for at most `shutdownTimeoutMs`.
  */
 export async function consume(
   consumer: Consumer,
@@ -37,9 +42,9 @@ export async function consume(
   const checked = checkedOptions(options);
   const { settings } = internalsOf(consumer);
   const library = await loadLibrary();
-  const polls = new Polls(consumer, settings, identify);
 
   const stop = new AbortController();
+  const polls = new Polls(consumer, identify, stop.signal);
   const errors: unknown[] = [];
   const fail = (error: unknown): void => {
     errors.push(error);

@@ -223,8 +223,8 @@ export class Caller {
   }
 
   /** Like tryRun(), but rejects if it gets no permit. */
-  async run<T extends string | boolean>(work: () => Promise<T>): Promise<T> {
-    const result = await this.tryRun(work);
+  async run<T extends {}>(work: () => Promise<T>, stop = NO_STOP): Promise<T> {
+    const result = await this.tryRun(work, stop);
     if (result !== undefined) return result;
     throw new Error("the call has got no permit for the pool, because the calls that hold them have met an outage of the database");
   }

@@ -105,19 +105,24 @@ export class Processor {
   async processNext(jobs: Job[], connected?: Transaction): Promise<Outcome[]> {
     const [first] = jobs;
     if (first === undefined) return [];
+    const next = jobs.slice(0, this.nextLength(jobs));
     if (this.#settings.isBulk) {
-      const list = nextList(jobs, this.size);
-      const outcomes = list.length > 1 ? await this.#processList(list, connected) : [await this.process(first, connected)];
+      const outcomes = next.length > 1 ? await this.#processList(next, connected) : [await this.process(first, connected)];
       this.#warnOfFruitlessSearch(jobs, outcomes);
       return outcomes;
     }
-    const batch = nextBatch(jobs, this.size);
-    if (batch.length >= MIN_BATCH) return this.#processBatch(batch, connected);
+    if (next.length > 1) return this.#processBatch(next, connected);
 
     const start = now();
     const outcome = await this.process(first, connected);
     if (outcome === "processed" || outcome === "not_taken") this.#size.afterSingle(now() - start);
     return [outcome];
+  }
+
+  /** Returns how many of these jobs processNext() would run in its transaction. */
+  nextLength(jobs: Job[]): number {
+    const { length } = (this.#settings.isBulk ? nextList : nextBatch)(jobs, this.size);
+    return length >= (this.#settings.isBulk ? 2 : MIN_BATCH) ? length : 1;
   }
 
   async fail(job: Job, error: unknown, lost?: Error): Promise<Outcome> {

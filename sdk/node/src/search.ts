@@ -51,3 +51,11 @@ export function splitAfterOutage(list: Job[]): void {
     job.hasMetOutage = true;
   }
 }
+
+/**
+ * Removes the marks of a failed list from a job that will join another list. `hasMetOutage` stays, because it only limits
+ * how often the job is tried in a list.
+ */
+export function forgetSearch(job: Job): void {
+  job.endsPart = job.hints = job.search = undefined;
+}

@@ -273,6 +273,11 @@ export class Transaction {
     }
   }
 
+  /** Returns the connection to the pool, if run() is not going to be called. */
+  releaseUnused(): void {
+    this.#release("released");
+  }
+
   /** Makes run() reject, whatever its work is waiting for. */
   abort(reason: Error): void {
     this.#killed ??= this.kill();

@@ -15,14 +15,24 @@ import { billing, book, column, ledger, memoryLogger, node, pool, until } from "
 
 // The package does not export these.
 const internal = createRequire(createRequire(import.meta.url).resolve("sequential-inbox"));
-const [{ Polls }, { pollSize }, { assignerFor }, { Topics }, { internalsOf }] =
-  ["kafka-polls", "kafka-options", "kafka-assigner", "kafka-topics", "consumer"].map((it) => internal(`./${it}.js`));
+const [{ Polls }, { pollSize }, { assignerFor }, { Topics }] =
+  ["kafka-polls", "kafka-options", "kafka-assigner", "kafka-topics"].map((it) => internal(`./${it}.js`));
 
 const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: ["broker.invalid"] };
 const running = new AbortController().signal;
 
-const pollsOf = (consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } =>
-  new Polls(consumer, internalsOf(consumer).settings, identify);
+/** `deliver` returns whether all records were acknowledged. */
+function pollsOf(consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } {
+  const polls = new Polls(consumer, identify, running);
+  return {
+    async deliver(records, stop) {
+      const acknowledged: object[] = [];
+      await polls.deliver(records, (part: object[]) => () => acknowledged.push(...part), stop);
+      return acknowledged.length === records.length;
+    },
+    cancel: () => polls.cancel(),
+  };
+}
 
 function record(offset: number, value: string, ...ids: string[]): object {
   const headerEntries = ids.map((id) => [Buffer.from("id"), Buffer.from(id)]);

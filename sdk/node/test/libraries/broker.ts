@@ -18,6 +18,7 @@ export interface Sent {
   id: string;
   key?: string;
   value?: Buffer;
+  headers?: Record<string, string>;
 }
 
 class Partition {
@@ -176,11 +177,11 @@ export class Broker {
 
 function batchOf(records: Sent[], offset: number): Buffer {
   if (records.length === 0) return Buffer.alloc(0);
-  const { buffer } = createRecordsBatch(records.map(({ id, key, value = Buffer.from("{}") }) => ({
+  const { buffer } = createRecordsBatch(records.map(({ id, key, headers, value = Buffer.from("{}") }) => ({
     topic: TOPIC,
     key: key === undefined ? undefined : Buffer.from(key),
     value,
-    headers: new Map([[Buffer.from("id"), Buffer.from(id)]]),
+    headers: new Map(Object.entries({ id, ...headers }).map(([name, it]) => [Buffer.from(name), Buffer.from(it)])),
   })));
   buffer.writeBigInt64BE(BigInt(offset)); // the checksum does not cover the first offset
   return buffer;

@@ -1,18 +1,25 @@
 // How consume() reads, runs and acknowledges records. Handlers wait for the test, so nothing depends on their speed.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
-import type pg from "pg";
-import type { Message } from "sequential-inbox";
-import { billing, book, ledger } from "../support.js";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { test, type TestContext } from "node:test";
+import pg from "pg";
+import { bulk, Consumer, type Delivery, type Message, type Outcome } from "sequential-inbox";
+import { billing, book, column, connectionString, INSERT, ledger, memoryLogger, pool } from "../support.js";
 import { Broker, type Sent } from "./broker.js";
 import { Service } from "./service.js";
+
+const concurrent = { concurrency: 4 };
 
 /** A handler that books each message, but waits before those whose id ends with "!". */
 class Holding {
   readonly started: string[] = [];
   release = (): void => {};
   readonly #released = new Promise<void>((resolve) => (this.release = resolve));
+
+  constructor(t: TestContext) {
+    t.after(this.release);
+  }
 
   readonly handle = async (db: pg.PoolClient, message: Message): Promise<void> => {
     this.started.push(String(message.id));
@@ -21,23 +28,275 @@ class Holding {
   };
 }
 
-/** Waits until the member has sent some more heartbeats, after each of which it commits what it may. */
-function afterHeartbeats(service: Service, broker: Broker, count = 10): Promise<void> {
-  const end = broker.heartbeats + count;
-  return service.until(() => broker.heartbeats >= end);
-}
+/** The first letter of an id is its key. */
+const records = (ids: string): Sent[] => ids.split(" ").map((id) => ({ id, key: id[0] }));
 
 const many = (count: number, record: Omit<Sent, "id">): Sent[] => Array.from({ length: count }, (_, index) => ({ id: `m${index}`, ...record }));
 
+const booked = (service: Service, count: number): Promise<void> => service.until(async () => (await ledger()).length >= count);
+
+/** Waits until the member has sent ten more heartbeats, after each of which it commits what it may. */
+function afterHeartbeats(service: Service, broker: Broker): Promise<void> {
+  const end = broker.heartbeats + 10;
+  return service.until(() => broker.heartbeats >= end);
+}
+
+/** Returns how many records of the first partition the member has fetched, once that number stands still. */
+async function lastFetched(service: Service, broker: Broker): Promise<number> {
+  const [partition] = broker.partitions;
+  for (let before = -1; before < partition.fetched; await afterHeartbeats(service, broker)) before = partition.fetched;
+  return partition.fetched;
+}
+
+function ownPool(t: TestContext, max: number): pg.Pool {
+  const own = new pg.Pool({ connectionString, max });
+  t.after(() => void own.end()); // it waits for the service, which a later hook stops
+  return own;
+}
+
+test("a slow message holds back its key, its id and its offset, and nothing else", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  broker.send(0, records("a1"));
+  const service = new Service(t, billing(holding.handle, concurrent), broker.options);
+  await service.until(() => broker.committed[0] === 1);
+  broker.send(0, [...records("a2! a3 b1"), { id: "a2!", key: "z" }, ...records("z1"), { id: "keyless" }]);
+  await booked(service, 3);
+  broker.send(0, records("b2"));
+  await booked(service, 4);
+  await afterHeartbeats(service, broker);
+  assert.deepEqual([holding.started.sort(), broker.committed[0]], [["a1", "a2!", "b1", "b2", "keyless"], 1]);
+  holding.release();
+  await service.until(() => broker.committed[0] === 8);
+  assert.equal((await ledger())[4], "a2!");
+  assert.equal((await ledger()).length, 7);
+});
+
+test("records without keys run side by side, up to the concurrency", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  broker.send(0, ["1!", "2!", "3!", "4!", "5!", "6!"].map((id) => ({ id })));
+  const service = new Service(t, billing(holding.handle, concurrent), broker.options);
+  await service.until(() => holding.started.length >= 4);
+  await afterHeartbeats(service, broker);
+  assert.deepEqual(holding.started.sort(), ["1!", "2!", "3!", "4!"]);
+  holding.release();
+  await service.until(() => broker.committed[0] === 6);
+});
+
+test("one busy key keeps its order and its batches", async (t) => {
+  t.mock.method(performance, "now", () => 0); // on a busy machine, a slow handler would fail its batch
+  const [broker, sent] = [await Broker.start(t), many(200, { key: "hot" })];
+  broker.send(0, sent);
+  const service = new Service(t, billing(book, { concurrency: 16, batchSize: 50 }), broker.options);
+  await service.until(() => broker.committed[0] === 200);
+  assert.deepEqual(await ledger(), sent.map((it) => it.id));
+  const [transactions] = await column("SELECT count(DISTINCT xmin::text)::int FROM ledger");
+  assert(Number(transactions) <= 50, `${transactions} transactions`);
+});
+
+test("a failed list is searched in order, while a slow list holds back no later one", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  const handle = bulk(async (db, messages) => {
+    for (const message of messages) await holding.handle(db, message);
+    assert(!messages.some((it) => it.id === "bad"));
+  });
+  broker.send(0, records("slow!"));
+  const service = new Service(t, billing(handle, concurrent), broker.options);
+  await service.until(() => holding.started.length > 0);
+  const good = many(40, { key: "hot" });
+  broker.send(0, [...good.slice(0, 20), { id: "bad" }, ...good.slice(20)]);
+  await booked(service, 40);
+  assert.deepEqual([await ledger(), await column("SELECT attempts FROM inbox.inbox_messages")], [good.map((it) => it.id), [1]]);
+  holding.release();
+  await service.until(() => broker.committed[0] === 42);
+});
+
+test("each handler has the asynchronous context of consume(), whatever an earlier handler has entered", async (t) => {
+  const [broker, tenant, seen] = [await Broker.start(t), new AsyncLocalStorage<string>(), [] as unknown[]];
+  broker.send(0, records("a1 a2 b1 c1 d1 e1 f1 a3"));
+  const consumer = billing(async (_, { id }) => {
+    seen.push(tenant.getStore());
+    tenant.enterWith(String(id));
+  }, concurrent);
+  const service = tenant.run("shop", () => new Service(t, consumer, broker.options));
+  await service.until(() => broker.committed[0] === 8);
+  assert.deepEqual(seen, Array(8).fill("shop"));
+});
+
+test("in a pool of two, each handler gets a second connection", async (t) => {
+  const [broker, small] = [await Broker.start(t), ownPool(t, 2)];
+  broker.send(0, records("a1 b1 c1 a2"));
+  const service = new Service(t, new Consumer(small, "billing", (_, { id }) => small.query(INSERT, [id]), concurrent), broker.options);
+  await service.until(() => broker.committed[0] === 4);
+  assert.deepEqual(await ledger(), ["a1", "b1", "c1", "a2"]);
+});
+
+test("with testPool, messages run one after the other, and nothing is committed", async (t) => {
+  const [broker, own] = [await Broker.start(t), ownPool(t, 1)];
+  await own.query("BEGIN");
+  broker.send(0, records("a1 b1 c1 a2"));
+  const service = new Service(t, new Consumer(own, "billing", book, { ...concurrent, testPool: true }), broker.options);
+  await service.until(() => broker.committed[0] === 4);
+  await service.stop();
+  const { rows } = await own.query("SELECT message_id FROM ledger ORDER BY entry");
+  await own.query("ROLLBACK");
+  assert.deepEqual([rows.map((it) => it.message_id), await ledger()], [["a1", "b1", "c1", "a2"], []]);
+});
+
+test("an override of processBatch() gets every message", async (t) => {
+  const [broker, seen] = [await Broker.start(t), [] as unknown[]];
+  class Tenanted extends Consumer {
+    override processBatch(messages: readonly Delivery[]): Promise<Outcome[]> {
+      seen.push(...messages.map((it) => String(it.id)));
+      return super.processBatch(messages);
+    }
+  }
+  broker.send(0, records("a1 b1"));
+  await new Service(t, new Tenanted(pool, "billing", book, concurrent), broker.options).until(() => broker.committed[0] === 2);
+  assert.deepEqual(seen, ["a1", "b1"]);
+});
+
+test("the stop waits for a running handler, acknowledges its poll, and starts no other", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  broker.send(0, records("a1!"));
+  const service = new Service(t, billing(holding.handle, concurrent), broker.options);
+  await service.until(() => holding.started.length > 0);
+  broker.send(0, records("a2 b1"));
+  await booked(service, 1);
+  const stopped = service.stop();
+  holding.release();
+  await stopped;
+  assert.deepEqual([await ledger(), broker.committed[0]], [["b1", "a1!"], 1]);
+});
+
+test("the shutdown timeout ends a handler without an attempt or an offset, and the consumer stays usable", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  const consumer = billing(holding.handle, { ...concurrent, shutdownTimeoutMs: 0 });
+  broker.send(0, records("a1! b1"));
+  const service = new Service(t, consumer, broker.options);
+  await service.until(() => holding.started.includes("a1!"));
+  await booked(service, 1);
+  await service.stop();
+  assert.deepEqual([await ledger(), broker.committed[0], await column("SELECT id FROM inbox.inbox_messages")], [["b1"], -1, []]);
+  assert.equal(await consumer.process({ id: "c1" }), "processed");
+});
+
+test("a task that is stuck in its login holds up neither a message nor the stop", async (t) => {
+  const [broker, own] = [await Broker.start(t), ownPool(t, 10)];
+  const consumer = new Consumer(own, "billing", book, concurrent);
+  t.mock.method(consumer, "work", async () => {}); // so that only tasks connect
+  const connect = t.mock.method(own, "connect");
+  connect.mock.mockImplementationOnce(() => new Promise(() => {}));
+  broker.send(0, records("a1 b1"));
+  const service = new Service(t, consumer, broker.options);
+  await service.until(() => broker.committed[0] === 2);
+  broker.send(0, records("c1"));
+  await service.until(() => broker.committed[0] === 3);
+  await service.stop();
+});
+
+const outages: Record<string, (t: TestContext, own: pg.Pool) => Promise<() => unknown>> = {
+  async "refuses connections"(t, own) {
+    const { mock } = t.mock.method(own, "connect", () => Promise.reject(new Error("connect ECONNREFUSED")));
+    return () => mock.restore();
+  },
+  async "fails each take"() {
+    await pool.query("CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE insufficient_privilege; END'");
+    await pool.query("CREATE TRIGGER refuse BEFORE INSERT ON ledger EXECUTE FUNCTION refuse()");
+    await pool.query("CREATE TRIGGER refuse BEFORE INSERT ON inbox.sequenced_message EXECUTE FUNCTION refuse()");
+    return () => pool.query("DROP FUNCTION refuse CASCADE");
+  },
+};
+for (const [name, begin] of Object.entries(outages)) {
+  test(`while the database ${name}, the loop warns once a second, and then goes on in order`, async (t) => {
+    const [broker, own, warnedAt] = [await Broker.start(t), ownPool(t, 10), [] as number[]];
+    const logger = { warn: (text: string) => text.includes("the records will be repeated") && warnedAt.push(performance.now()) };
+    const end = await begin(t, own);
+    const sent = many(40, {}).map(({ id }, index) => ({ id, key: `k${index % 20}` }));
+    broker.send(0, sent);
+    const service = new Service(t, new Consumer(own, "billing", book, { ...concurrent, logger }), broker.options);
+    await service.until(() => warnedAt.length >= 2);
+    assert(warnedAt[1] - warnedAt[0] > 900 && broker.committed[0] === -1);
+    await end();
+    await service.until(() => broker.committed[0] === 40);
+    const ids = await ledger();
+    assert(ids.length === 40 && sent.slice(20).every(({ id }, index) => ids.indexOf(id) > ids.indexOf(`m${index}`)));
+  });
+}
+
+test("a failing identify holds up all later records, but not the earlier ones", async (t) => {
+  const [broker, logger] = [await Broker.start(t), memoryLogger()];
+  let isDown = true;
+  broker.send(0, records("a1 b1 c1"));
+  const service = new Service(t, billing(book, { ...concurrent, logger }), broker.options, (message) =>
+    (isDown && message.id === "b1" ? Promise.reject(new Error("the registry is down")) : message));
+  await service.until(() => broker.committed[0] === 1);
+  await afterHeartbeats(service, broker);
+  assert.deepEqual([await ledger(), broker.committed[0]], [["a1"], 1]);
+  isDown = false;
+  await service.until(() => broker.committed[0] === 3);
+  assert.deepEqual((await ledger()).sort(), ["a1", "b1", "c1"]);
+});
+
+const rereads: Record<string, (broker: Broker, service: Service) => Promise<void>> = {
+  async "a reopened stream"(broker, service) {
+    broker.failingFetches = 1;
+    await service.until(() => broker.failingFetches === 0);
+  },
+  async "a rebalance"(broker, service) {
+    broker.assigned = [1];
+    await afterHeartbeats(service, broker);
+    broker.assigned = [0, 1];
+  },
+};
+for (const [name, reread] of Object.entries(rereads)) {
+  test(`after ${name}, no handler runs twice, and no offset passes the slow record`, async (t) => {
+    const [broker, holding] = [await Broker.start(t), new Holding(t)];
+    broker.send(0, records("z1"));
+    const service = new Service(t, billing(holding.handle, concurrent), broker.options);
+    await service.until(() => broker.committed[0] === 1);
+    broker.send(0, records("a1! a2 b1"));
+    await booked(service, 2);
+    await reread(broker, service);
+    broker.send(0, records("b2 a3"));
+    await booked(service, 3);
+    await afterHeartbeats(service, broker);
+    assert.equal(broker.committed[0], 1);
+    holding.release();
+    await service.until(() => broker.committed[0] === 6);
+    assert.deepEqual([await ledger(), holding.started.length], [["z1", "b1", "b2", "a1!", "a2", "a3"], 6]);
+  });
+}
+
+test("a record that finishes after its partition has moved does not set the new owner back", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  broker.send(0, records("a1!"));
+  const service = new Service(t, billing(holding.handle, concurrent), broker.options);
+  await service.until(() => holding.started.length > 0);
+  broker.assigned = [1];
+  await afterHeartbeats(service, broker);
+  broker.partitions[0].committed = 7;
+  holding.release();
+  broker.send(1, records("b1"));
+  await service.until(() => broker.committed[1] === 1);
+  assert.deepEqual(broker.committed, [7, 1]);
+});
+
 test("the client stops fetching large records behind a blocked handler", async (t) => {
-  const [broker, holding] = [await Broker.start(t), new Holding()];
-  t.after(holding.release);
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
   broker.send(0, [{ id: "first!" }, ...many(40, { value: Buffer.alloc(2 ** 20) })]);
   const service = new Service(t, billing(holding.handle), broker.options);
   await service.until(() => holding.started.length > 0);
-  for (let before = -1; before < broker.partitions[0].fetched; await afterHeartbeats(service, broker)) before = broker.partitions[0].fetched;
-  assert(broker.partitions[0].fetched < 20, `it has fetched ${broker.partitions[0].fetched} MiB`);
+  assert((await lastFetched(service, broker)) < 20);
   holding.release();
   await service.until(() => broker.committed[0] === 41);
   assert.equal((await ledger()).length, 41);
+});
+
+test("the loop stops reading at 64 MiB behind a slow message", async (t) => {
+  const [broker, holding] = [await Broker.start(t), new Holding(t)];
+  broker.send(0, [...records("a1!"), ...many(120, { key: "a", value: Buffer.alloc(2 ** 20) })]);
+  const service = new Service(t, billing(holding.handle, { ...concurrent, shutdownTimeoutMs: 0 }), broker.options);
+  await service.until(() => broker.partitions[0].fetched > 64);
+  assert((await lastFetched(service, broker)) < 90);
+  await service.stop();
 });
