@@ -1,4 +1,5 @@
-// Says what to do about a wrong configuration. The words are fixed, because the server's own can quote a payload.
+// Says what to do about a database error that a wrong set-up causes. The advice is our own, because the server's text
+// can quote a payload.
 
 import { sqlstateOf } from "./errors.js";
 

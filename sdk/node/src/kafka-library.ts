@@ -23,7 +23,9 @@ function unfit(library: Library, reason: string): Error {
   return new Error(`@platformatic/kafka ${library.clientSoftwareVersion} ${reason}: ${INSTALL}`);
 }
 
-/** Offsets are by `keyOf`. */
+/**
+ * The undocumented members of the client, which is the library's Consumer. Maps of offsets have the keys of `keyOf`.
+ */
 export class Internals {
   readonly #kafka: Kafka.Consumer;
 
@@ -43,7 +45,10 @@ export class Internals {
     return Boolean(this.#kafka.memberId);
   }
 
-  /** The client keeps its connections open for as long as it is a member. */
+  /**
+   * Lets close() succeed after the client has failed to leave its group. As a member, it would keep its connections
+   * open.
+   */
   forgetMembership(): void {
     this.#kafka.memberId = null;
   }
@@ -52,7 +57,10 @@ export class Internals {
     this.#kafka.clearMetadata();
   }
 
-  /** The next stream then joins the group, which the client does only for a new topic. */
+  /**
+   * Makes the next stream join the group again. The client joins only if a stream has a topic that it does not know
+   * yet.
+   */
   forgetTopics(): void {
     this.#kafka.topics.clear();
   }
@@ -66,12 +74,18 @@ export class Internals {
     return this.#kafka.assignments?.some((it) => it.topic === topic && it.partitions.includes(partition)) ?? false;
   }
 
-  /** After a rebalance, the stream knows none until it has fetched them again. */
+  /**
+   * The committed offsets of the member's partitions. After a rebalance, the map is empty until the stream has fetched
+   * them again.
+   */
   committedOffsets(stream: Stream): ReadonlyMap<string, bigint> {
     return stream.offsetsCommitted;
   }
 
-  /** Makes a new stream use these offsets where none is committed, and adds those at which it starts other partitions. */
+  /**
+   * Makes a new stream start at `starts` where no offset is committed. If it starts another partition, its first offset
+   * is added to `starts`, for the next stream.
+   */
   shareStarts(stream: Stream, starts: Map<string, bigint>): void {
     for (const [key, offset] of starts) stream.offsetsToFetch.set(key, offset);
     stream.on("offsets", () => {
@@ -85,7 +99,10 @@ export const keyOf = (topic: string, partition: number): string => `${topic}:${p
 
 const OFFSET_OUT_OF_RANGE = 1;
 
-/** Reports each partition whose offset Kafka no longer has, at which the client is silent. Returns a function that ends that. */
+/**
+ * Reports each partition whose offset Kafka no longer has, as after retention has deleted unread records. The client
+ * jumps to another offset without a word. Returns a function that ends the reports.
+ */
 export function onLostOffset(library: Library, kafka: Kafka.Consumer, report: (topicId: string, partition: number) => void): () => void {
   return onFailure(library.consumerFetchesChannel, kafka, (error) => {
     const answer: Partial<Kafka.fetchV17.FetchResponse> | undefined = Object(error).response;

@@ -35,16 +35,17 @@ export function checkedOptions(options: KafkaOptions): CheckedOptions {
     const given: unknown = Reflect.get(options, option);
     if (given !== undefined && given !== value) throw new RangeError(`the Kafka option ${option} is refused: ${reason}`);
   }
-  // The client takes an unknown fallbackMode for "latest", which skips records.
+  // The Kafka client would take an unknown fallbackMode for "latest", which skips records.
   const { fallbackMode = "earliest" } = options;
   if (!["earliest", "latest", "fail"].includes(fallbackMode)) throw new RangeError('fallbackMode must be "earliest", "latest" or "fail"');
-  // An empty variable that is split at its commas gives [""].
+  // An empty environment variable that is split at its commas gives [""], which names no broker either.
   if ([options.bootstrapBrokers ?? []].flat().every((it) => typeof it === "string" && it.trim() === "")) {
     throw new RangeError("the Kafka option bootstrapBrokers must name a broker");
   }
-  // The client decodes a whole fetch at once, by default up to 50 MiB. After a rebalance, it waits for the running fetch.
+  // These defaults are lower than the Kafka client's. It decodes a whole fetch at once, by default up to 50 MiB, and
+  // after a rebalance it waits for the running fetch, by default for up to 5 seconds.
   const { maxBytes = 2 ** 20, maxWaitTime = 500 } = options;
-  // The request to leave can wait behind one to join, for as long as a rebalance takes.
+  // Without a limit, the request to leave the group can wait behind one to join, for as long as a rebalance takes.
   const { leaveGroupTimeout = 5000 } = options;
   return { ...options, fallbackMode, maxBytes, maxWaitTime, leaveGroupTimeout, autocommit: false, isolationLevel: READ_COMMITTED };
 }
@@ -55,7 +56,10 @@ export function checkTopics(topics: readonly string[]): void {
   for (const topic of topics) checkName("a topic", topic);
 }
 
-/** A poll can fill a batch for each concurrent context. A bulk handler's tasks share one list. */
+/**
+ * Returns the most records in a poll. With batches, that is enough to fill one for each concurrent task, up to 500. For
+ * a bulk handler, it is one list.
+ */
 export function pollSize({ batchSize, concurrency, isBulk }: Settings): number {
   const forAllTasks = isBulk || batchSize === 1 ? 0 : Math.min(batchSize * concurrency, DEFAULT_LIST_SIZE);
   return Math.max(MIN_POLL_SIZE, batchSize, forAllTasks);

@@ -1,7 +1,9 @@
-// Reads the topics as a member of the group, and commits the offsets of what the inbox has.
+// Reads the topics as a member of the group, and commits the offsets of what the inbox has. "The client" is the
+// Consumer of @platformatic/kafka.
 //
-// The client's stream ends at most errors. The reader then opens another one, at the committed offsets, but keeps the
-// client: a member that could not leave would hold its partitions until its session has timed out.
+// The client's stream of records ends at most errors. The reader then opens another one, at the committed offsets. It
+// keeps the client itself: if an old one could not leave the group, it would hold its partitions until its session has
+// timed out.
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
 import type { Receipt } from "./dispatcher.js";
@@ -18,14 +20,17 @@ import { onAbort, pause, unlessAborted } from "./signals.js";
 import { Bell, now, waitAtMost } from "./time.js";
 
 const REOPEN_MS = 1000;
-/** A join or a commit can wait for a whole rebalance. Without the commit, the records only come again as duplicates. */
+/**
+ * How long we wait for the last commit before a stream closes, because a join or a commit can last for a whole
+ * rebalance. Without that commit, the records only come again as duplicates.
+ */
 const WIND_DOWN_MS = 5000;
 /** The client's defaults for its options `retries` and `retryDelay`. */
 const [DEFAULT_RETRIES, DEFAULT_RETRY_DELAY_MS] = [3, 1000];
 /** The log gets a line this often while the client goes on retrying. */
 const RETRY_LOG_MS = 5000;
 
-/** By `keyOf`. */
+/** The next offset of each partition, by its `keyOf`. */
 type Offsets = Map<string, Kafka.CommitOptionsPartition>;
 
 export class Reader {
@@ -39,12 +44,15 @@ export class Reader {
   readonly #onFatal: (error: unknown) => void;
   /** For each partition, the offset behind the last record that the inbox has, until it is committed. */
   #delivered: Offsets = new Map();
-  /** Where each partition has first started. If it has no committed offset, a second "latest" would skip records. */
+  /**
+   * With the fallbackMode "latest", the offset at which each partition was first read. If none is committed yet, the
+   * next stream must start there too, because a second "latest" would skip records.
+   */
   readonly #starts = new Map<string, bigint>();
   readonly #readable = new Bell();
   #stream: Stream | undefined;
   #buffer: RecordBuffer | undefined;
-  /** Ends the current stream. */
+  /** Is aborted when the current stream must end: after an error, or at the stop. */
   #interruption = new AbortController();
   #upkeep: Promise<void> | undefined;
   /** The broker to which a connection was last opened or closed. */
@@ -80,8 +88,9 @@ export class Reader {
       if (!this.#stream || this.#interruption.signal.aborted) return;
       this.#upkeep ??= this.#commit().then(() => this.#rejoinIfGrown()).catch(this.#onError).finally(() => (this.#upkeep = undefined));
     });
-    // The client throws outside of any call if an assignment has a partition that its cached metadata lacks. One comes
-    // with a join, or with the answer to a heartbeat.
+    // If an assignment has a partition that the client's cached metadata lacks, the client throws outside of any call,
+    // which ends the process. An assignment comes with a join or with the answer to a heartbeat, so we clear the cache
+    // at both.
     for (const event of ["consumer:group:join", "consumer:heartbeat:start"] as const) kafka.on(event, () => this.#internals.forgetMetadata());
     kafka.on("client:metadata", (metadata) => {
       for (const [topic, partitionCount] of this.#topics.noteIds(metadata)) this.#startAnew(topic, partitionCount);
@@ -128,11 +137,13 @@ export class Reader {
     this.#topics.noteDealt(await this.#kafka.metadata({ topics: [...topics] }));
     if (this.#interruption.signal.aborted) return;
     this.#internals.forgetTopics();
-    // After an await, the stream could have failed without a listener, which would end the process.
+    // We use the callback, and not the promise. Before an await has returned, the stream could fail without a listener,
+    // which would end the process.
     return new Promise((resolve, reject) => {
       this.#kafka.consume({ topics: [...topics], mode: "committed", fallbackMode }, (error, stream) =>
         stream ? resolve(this.#adopt(stream)) : reject(error));
-      // Otherwise the client could rejoin with no topics, and would end the process if the next stream opened during that join.
+      // The topics stay subscribed between two streams. Otherwise the client could rejoin with no topics, and would end
+      // the process if the next stream opened during that join.
       this.#internals.keepTopics(topics);
     });
   }
@@ -144,19 +155,25 @@ export class Reader {
   }
 
   /**
-   * The client would read the new topic from its position in the old one, and we would commit offsets of the old one.
-   * Both would skip records. The other topics only get some duplicates.
+   * Starts a topic from its beginning, because it was deleted and created again. The client would read the new topic
+   * from its position in the old one, and we would commit offsets of the old one. Both would skip records. We drop the
+   * uncommitted offsets of all topics, so the other topics get some duplicates.
    */
   #startAnew(topic: string, partitionCount: number): void {
     warn(this.#settings, `the topic ${topic} was created again`);
     this.#delivered = new Map();
-    for (let partition = partitionCount; this.#starts.delete(keyOf(topic, partition)); ) partition++; // the old one had more
+    // the old topic may have had more
+    for (let partition = partitionCount; this.#starts.delete(keyOf(topic, partition)); ) partition++;
     for (let partition = 0; partition < partitionCount; partition++) this.#starts.set(keyOf(topic, partition), 0n);
     this.#interrupt();
-    this.#stream?.destroy(); // its next fetch would throw outside of any call if the topic has fewer partitions now
+    // If the topic has fewer partitions now, the stream's next fetch would throw outside of any call.
+    this.#stream?.destroy();
   }
 
-  /** A stream gives up its topics when it has closed, which must not happen after the next one has opened. */
+  /**
+   * Waits until the stream has closed. It unsubscribes its topics then, which must not happen after the next one has
+   * opened.
+   */
   async #closeStream(): Promise<void> {
     const stream = this.#stream;
     this.#stream = this.#buffer = undefined;
@@ -167,7 +184,8 @@ export class Reader {
   async #commit(): Promise<void> {
     if (this.#dueOffsets().length === 0) return;
     try {
-      // A commit names its topics, so it would also succeed for one that was created again. This notices that first.
+      // A commit names its topics, so it would also succeed for a topic that was created again. Fresh metadata shows
+      // that first, and #startAnew() then drops the offsets.
       await this.#kafka.metadata({ topics: [...this.#topics.names], forceUpdate: true });
       const due = this.#dueOffsets();
       if (due.length === 0) return;
@@ -178,16 +196,23 @@ export class Reader {
     }
   }
 
-  /** Leaves out what would set a partition back, or its new owner. */
+  /**
+   * Returns the offsets to commit. It leaves out a partition that this member no longer owns, and an offset below the
+   * committed one, because either commit could move the partition's offset backwards.
+   */
   #dueOffsets(): [string, Kafka.CommitOptionsPartition][] {
     for (const [key, { topic, partition }] of this.#delivered) if (!this.#internals.owns(topic, partition)) this.#delivered.delete(key);
     const committed = this.#stream && this.#internals.committedOffsets(this.#stream);
     return [...this.#delivered].filter(([key, it]) => it.offset >= (committed?.get(key) ?? Infinity));
   }
 
-  /** With the classic group protocol, only a rejoin of the group's leader assigns added partitions. */
+  /**
+   * Rejoins the group if a topic has got more partitions. With the classic group protocol, nothing else would assign
+   * them.
+   */
   async #rejoinIfGrown(): Promise<void> {
-    // If another member's topic is deleted, that must not end this member's stream.
+    // The leader also watches the topics of other members. If one of those is deleted, the request fails, and we ask
+    // for our own topics only.
     const own = (): Promise<Kafka.ClusterMetadata> => this.#kafka.metadata({ topics: [...this.#topics.names] });
     const metadata = await this.#kafka.metadata({ topics: this.#topics.dealt }).catch(own);
     if (!this.#topics.haveGrown(metadata) || this.#interruption.signal.aborted) return;
