@@ -3,6 +3,10 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test, type TestContext } from "node:test";
+import { context, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
+import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import pg from "pg";
 import { bulk, Consumer, type Delivery, type Message, type Outcome } from "sequential-inbox";
 import { billing, book, column, connectionString, INSERT, ledger, memoryLogger, pool } from "../support.js";
@@ -120,6 +124,20 @@ test("each handler has the asynchronous context of consume(), whatever an earlie
   const service = tenant.run("shop", () => new Service(t, consumer, broker.options));
   await service.until(() => broker.committed[0] === 8);
   assert.deepEqual(seen, Array(8).fill("shop"));
+});
+
+test("a handler is in its producer's trace, or else in that of consume()", async (t) => {
+  trace.setGlobalTracerProvider(new BasicTracerProvider());
+  context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
+  propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+  t.after(() => [trace, context, propagation].forEach((it) => it.disable()));
+  const [broker, caller, seen] = [await Broker.start(t), trace.getTracer("test").startSpan("start"), [] as unknown[]];
+  const producersTrace = "1".repeat(32);
+  broker.send(0, [{ id: "a1", key: "a", headers: { traceparent: `00-${producersTrace}-${"2".repeat(16)}-01` } }, ...records("a2")]);
+  const consumer = billing(async () => seen.push(trace.getActiveSpan()?.spanContext().traceId), concurrent);
+  const service = context.with(trace.setSpan(context.active(), caller), () => new Service(t, consumer, broker.options));
+  await service.until(() => broker.committed[0] === 2);
+  assert.deepEqual(seen, [producersTrace, caller.spanContext().traceId]);
 });
 
 test("in a pool of two, each handler gets a second connection", async (t) => {

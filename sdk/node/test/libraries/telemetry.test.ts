@@ -9,8 +9,6 @@ import { AggregationTemporality, MeterProvider, MetricReader, type Histogram } f
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor, type ReadableSpan } from "@opentelemetry/sdk-trace-base";
 import { bulk, Consumer, Postpone, type Message } from "sequential-inbox";
 import { billing, book, column, pool, workUntil } from "../support.js";
-import { Broker } from "./broker.js";
-import { Service } from "./service.js";
 
 class Reader extends MetricReader {
   async onForceFlush(): Promise<void> {}
@@ -179,12 +177,4 @@ test("an error in telemetry does not affect a message", async (t) => {
     assert.notEqual(mock.callCount(), 0);
     mock.restore();
   }
-});
-
-test("in the Kafka loop, a message belongs to its producer's trace, or else to that of the caller", async (t) => {
-  const [broker, caller, producer] = [await Broker.start(t), tracer.startSpan("start"), tracer.startSpan("send")];
-  broker.send(0, [{ id: "traced", key: "a", headers: { traceparent: traceparent(producer) } }, { id: "next", key: "a" }]);
-  const service = within(caller, () => new Service(t, billing(book, { concurrency: 4 }), broker.options));
-  await service.until(() => broker.committed[0] === 2);
-  assert.deepEqual(spans().map((it) => it.parentSpanContext?.spanId), [idOf(producer), idOf(caller)]);
 });
