@@ -1,6 +1,7 @@
 """The same as service.rs."""
 
 import json
+import logging
 import os
 import threading
 import time
@@ -35,6 +36,8 @@ def print_liveness() -> None:
         time.sleep(0.1)
 
 
+logging.basicConfig(format="%(message)s")
+logging.getLogger("sequential_inbox").setLevel(logging.INFO)  # for "stopping"
 config = {"group.id": os.environ["GROUP"], **json.loads(os.environ["KAFKA_OPTIONS"])}
 if "metadata.broker.list" not in config:
     config["bootstrap.servers"] = os.environ["BROKERS"]

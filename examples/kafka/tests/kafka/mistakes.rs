@@ -73,10 +73,11 @@ fn names_a_wrong_address(world: &mut World) {
 }
 
 fn keeps_a_password_out_of_the_log(world: &mut World) {
-    for name in ["sasl.jaas.config", "sasl.passwort"] {
+    // In Python, the refusal of the first is librdkafka's own text, which names only JAAS.
+    for (name, word) in [("sasl.jaas.config", "JAAS"), ("sasl.passwort", "passwort")] {
         world.settings.options = Some(json!({name: "password=\"hunter2\""}));
         let log = world.log_of_failed_run();
-        assert!(log.contains(name) && !log.contains("hunter2"), "{log}");
+        assert!(log.contains(word) && !log.contains("hunter2"), "{log}");
     }
     world.settings.options = None;
 }
