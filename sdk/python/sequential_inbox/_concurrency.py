@@ -1,4 +1,7 @@
-"""Runs the contexts of one process_batch() side by side, in threads or tasks (W42)."""
+"""Runs the contexts of one process_batch() side by side, in threads or tasks (W42).
+
+A *group* is the messages that must run one after the other. A *share* is the groups that a task takes at once.
+"""
 
 import math
 from collections import defaultdict, deque
@@ -14,18 +17,19 @@ from ._permits import Caller, NoPermit, Permit, Semaphore
 from ._processor import Job, Processor
 from ._styles import Event, Task, join
 
-BULK_MESSAGES_PER_TASK = 100  # shorter lists only fill the CPUs
+# A bulk handler gets another task only for so many messages, because shorter lists only fill the CPUs.
+BULK_MESSAGES_PER_TASK = 100
 
 
 class ConcurrentCall:
-    """The threads of a call need no lock, because each change of their shared state is one atomic operation."""
+    """One call of process_batch(). Its threads need no lock, because each change of their shared state is atomic."""
 
     def __init__(self, consumer: Processor[Any], size: BatchSize, jobs: list[Job]) -> None:
         self.consumer, self.size, self.jobs = consumer, size, jobs
         self.todo = deque(groups(jobs))
         self.outcomes: dict[int, Outcome] = {}  # by the index in `jobs`
         self.errors: list[BaseException] = []  # after the first, no task starts another message or batch
-        self.refusals: list[Exception] = []  # of the tasks that have got no connection
+        self.refusals: list[Exception] = []  # the errors of the tasks that have got no permit or no connection
         self.wakes: list[Event] = []  # end the tasks' waits for a permit
 
     async def run(self) -> list[Outcome]:
@@ -41,7 +45,10 @@ class ConcurrentCall:
             return await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
 
     async def next_permit(self, caller: Caller, permit: Permit, wake: Event, has_finished: bool) -> bool:
-        """A permit lasts for one transaction, or the pool's other users would wait for all messages of a context."""
+        """Queues for the permit again after each transaction.
+
+        Otherwise the pool's other users would wait for all messages of a context.
+        """
         if has_finished:  # a batch or a list also fails without an error in an outage
             caller.note_success(permit)
         permit.queue_again()
@@ -54,13 +61,18 @@ class ConcurrentCall:
         return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
     async def run_side_by_side(self, caller: Caller, tasks: int) -> list[Outcome]:
-        """A refused task may hand its messages over after the other tasks have ended. Another round then runs them."""
+        """Runs rounds of tasks until all messages are finished, or a round finishes none.
+
+        A task without a connection hands its messages back, possibly after the other tasks have ended. The next round runs
+        them.
+        """
         for it in self.jobs:
             it.has_other_tasks = True
         while self.todo:
             finished = len(self.outcomes)
             await self.run_tasks(caller, max(tasks - len(self.refusals), 1))
-            if self.errors:  # the caller would repeat the call after an Exception, so that must not hide an exit
+            # Prefer an exit or a cancellation to an Exception, after which the caller would only repeat the call.
+            if self.errors:
                 raise next((it for it in self.errors if not isinstance(it, Exception)), self.errors[0])
             if len(self.outcomes) == finished:
                 raise self.refusals[-1]
@@ -100,7 +112,7 @@ class ConcurrentCall:
             while has_connection and self.has_work():
                 with caller.new_permit() as permit:
                     if await caller.acquire(permit, wake, self.has_work):
-                        share = self.take_share(min(self.size.messages(), even_share))
+                        share = self.take_share(share_size(self.consumer, self.size, even_share))
                         has_connection = await self.run_share(share, caller, permit, wake)
         except NoPermit as error:
             self.refusals.append(error)
@@ -116,20 +128,20 @@ class ConcurrentCall:
         try:
             await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
-            if isinstance(error, NoPermit) or (isinstance(error, Exception) and got_no_connection(error)):
+            if isinstance(error, Exception) and is_without_connection(error):
                 self.refusals.append(error)
                 self.todo.appendleft(share[len(batches.outcomes) :])
                 return False
-            self.errors.append(error)  # before the permit lets another task start
+            self.errors.append(error)  # note it before the permit is released, so that no other task starts
         finally:
             self.outcomes.update(zip(share, batches.outcomes, strict=False))
         return True
 
     def take_share(self, messages: int) -> list[int]:
-        """Takes whole groups until it has that many messages, or one group if they are too few for a batch."""
+        """Takes whole groups until it has that many messages."""
         share: list[int] = []
         with suppress(IndexError):  # none is left
-            while len(share) < (messages if messages >= SMALLEST or self.consumer._is_bulk() else 1):
+            while len(share) < messages:
                 share += self.todo.popleft()
         return sorted(share)
 
@@ -143,8 +155,22 @@ async def deliver_with_permit(consumer: Processor[Any], job: Job) -> Outcome:
         return await caller.run(permit, consumer._deliver(job))
 
 
+def share_size(consumer: Processor[Any], size: BatchSize, messages_per_task: int) -> int:
+    """Returns how many messages fill a batch or a list, without leaving other tasks idle. It is 1 if a batch is too small."""
+    messages = min(size.messages(), messages_per_task)
+    return messages if messages >= SMALLEST or consumer._is_bulk() else 1
+
+
+def is_without_connection(error: Exception) -> bool:
+    """Returns whether a task has got no permit or no connection. Another task may have more luck with its messages."""
+    return isinstance(error, NoPermit) or got_no_connection(error)
+
+
 def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
-    """Returns None if the caller must run its messages itself, and without a permit."""
+    """Returns the pool's semaphore, or None if the caller must run its messages itself, and without a permit.
+
+    That applies to a test's transaction, to a pool of one connection, and to a handler that could deadlock if it waited.
+    """
     if consumer.test_pool or consumer._pool_size() == 1:
         return None
     return semaphore if (semaphore := consumer._semaphore()).admit_caller() else None
@@ -153,8 +179,7 @@ def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
 def groups(jobs: list[Job]) -> list[list[int]]:
     """Returns the indexes of the messages that must run one after the other, the longest group first.
 
-    Those are the messages of one context. An id that occurs in two contexts joins their groups: otherwise a race would
-    decide which message is the duplicate, or the second would find the handler of the first still running (W21).
+    Those are the messages of one context. An id that occurs in two contexts joins their groups.
     """
     parents = list(range(len(jobs)))  # a disjoint-set forest
 
@@ -166,9 +191,8 @@ def groups(jobs: list[Job]) -> list[list[int]]:
 
     first: dict[tuple[str, str], int] = {}
     for index, it in enumerate(jobs):
-        for field, value in ("context", it.message.context), ("id", it.message.id):
-            if value is not None:
-                parents[root(index)] = root(first.setdefault((field, value), index))
+        for key in it.order_keys():
+            parents[root(index)] = root(first.setdefault(key, index))
     members = defaultdict(list)
     for index in range(len(jobs)):
         members[root(index)].append(index)

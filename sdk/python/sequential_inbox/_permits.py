@@ -154,7 +154,7 @@ class Permit:
 class Caller:
     """One call that asks for permits. It applies the two exceptions at the top of this file.
 
-    A call with several tasks may not skip the queue. It comes from a broker's loop, for which no handler waits.
+    The tasks of process_batch() and of the Kafka loop may not skip the queue: no handler waits for a broker's loop.
     """
 
     def __init__(self, semaphore: Semaphore, consumer: Policy[Any], style: Style, may_skip: bool) -> None:
@@ -179,7 +179,8 @@ class Caller:
     async def run(self, permit: Permit, transactions: Awaitable[T]) -> T:
         """Awaits the transactions, and lets the waiting calls know whether the last one has succeeded or met an outage.
 
-        A call that has skipped the queue reports neither, because its result does not show whether the queue moves.
+        An empty result is no success, because a batch or a list fails without an error, also in an outage. A call that has
+        skipped the queue reports nothing, because its result does not show whether the queue moves.
         """
         try:
             result = await transactions
@@ -187,7 +188,8 @@ class Caller:
             if is_outage(error) and not isinstance(error, NoPermit) and not permit.has_skipped():
                 self.semaphore.outage_at = time.monotonic()
             raise
-        self.note_success(permit)
+        if result:
+            self.note_success(permit)
         return result
 
     def note_success(self, permit: Permit) -> None:

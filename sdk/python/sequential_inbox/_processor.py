@@ -58,6 +58,18 @@ class Job:
     has_met_outage: bool = False  # whether a list with this message has failed in an outage
     has_other_tasks: bool = False  # whether other tasks can run it if its own task gets no connection
 
+    def order_keys(self) -> list[tuple[str, str]]:
+        """Messages that have one of these keys in common must run one after the other.
+
+        The id also counts across contexts. Otherwise a race would decide which message is the duplicate, or the second
+        would find the handler of the first still running (W21).
+        """
+        return [(name, it) for name, it in (("context", self.message.context), ("id", self.message.id)) if it is not None]
+
+    def forget_lists(self) -> None:
+        """Removes what failed lists have noted, because the message's next list will have other messages."""
+        self.ends_part, self.hints, self.search, self.has_met_outage = False, 0, None, False
+
     def is_handed_over(self, error: BaseException) -> bool:
         """Returns whether the error only means that this task has got no connection, so that another one runs the message."""
         return self.has_other_tasks and got_no_connection(error)

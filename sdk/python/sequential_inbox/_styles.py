@@ -12,13 +12,14 @@ import queue
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from contextvars import Context, copy_context
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 Task = Future[Any] | asyncio.Future[Any]  # a coroutine that runs in one of our threads, or in the event loop
 Start = Callable[[Coroutine[Any, Any, object]], Task]
+Queued = tuple[Future[Any], Context, Coroutine[Any, Any, object]]  # a task that waits for a thread
 
 
 class Event(Protocol):
@@ -30,8 +31,11 @@ class Event(Protocol):
 
 
 class Style(Protocol):
-    def workers(self, count: int) -> AbstractContextManager[Start]:
-        """Returns a function that starts tasks, of which `count` can run at once. Leaving the block waits for none."""
+    def workers(self, count: int, idle_seconds: float | None = None) -> AbstractContextManager[Start]:
+        """Returns a function that starts tasks, of which `count` can run at once. Leaving the block waits for none.
+
+        A thread calls close_connections() when it ends, and when it has had no task for `idle_seconds`.
+        """
 
     def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
         """Starts a task that the caller then waits for, or abandons.
@@ -46,6 +50,9 @@ class Style(Protocol):
         """
 
     def event(self) -> Event: ...
+
+    def lock(self) -> AbstractAsyncContextManager[object]:
+        """Returns a mutex that its holder can keep while it waits for something else."""
 
     async def wait(self, event: Any, seconds: float) -> None:
         """Waits until an event from event() is set, but at most `seconds`."""
@@ -70,6 +77,19 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a blocking consumer cannot wait for an event loop")
 
 
+class BlockingLock:
+    """A threading.Lock for `async with`."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+
+    async def __aenter__(self) -> None:
+        self.lock.acquire()
+
+    async def __aexit__(self, *_: object) -> None:
+        self.lock.release()
+
+
 class Threads:
     """The style of the blocking consumers.
 
@@ -81,9 +101,9 @@ class Threads:
         self._callers = threading.local()
 
     @contextmanager
-    def workers(self, count: int) -> Iterator[Start]:
+    def workers(self, count: int, idle_seconds: float | None = None) -> Iterator[Start]:
         # gevent may have replaced this class since the import.
-        tasks: queue.SimpleQueue[tuple[Future[Any], Context, Coroutine[Any, Any, object]] | None] = queue.SimpleQueue()
+        tasks: queue.SimpleQueue[Queued | None] = queue.SimpleQueue()
 
         def start(coroutine: Coroutine[Any, Any, object]) -> Task:
             task: Future[Any] = Future()
@@ -91,8 +111,15 @@ class Threads:
             tasks.put((task, copy_context(), coroutine))
             return task
 
+        def next_task() -> Queued | None:
+            try:
+                return tasks.get(timeout=idle_seconds)
+            except queue.Empty:
+                self.close_connections()
+            return tasks.get()
+
         def serve() -> None:
-            for task, context, coroutine in iter(tasks.get, None):
+            for task, context, coroutine in iter(next_task, None):
                 try:
                     task.set_result(context.run(self.run_task, coroutine))
                 except BaseException as error:
@@ -133,6 +160,9 @@ class Threads:
     def event(self) -> Event:
         return threading.Event()
 
+    def lock(self) -> AbstractAsyncContextManager[object]:
+        return BlockingLock()
+
     async def wait(self, event: threading.Event, seconds: float) -> None:
         event.wait(min(seconds, threading.TIMEOUT_MAX))
 
@@ -150,7 +180,7 @@ class Tasks:
         self._tasks: set[asyncio.Task[object]] = set()  # the event loop has only weak references
 
     @contextmanager
-    def workers(self, count: int) -> Iterator[Start]:
+    def workers(self, count: int, idle_seconds: float | None = None) -> Iterator[Start]:
         yield self.start_beside
 
     def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
@@ -163,6 +193,9 @@ class Tasks:
 
     def event(self) -> Event:
         return asyncio.Event()
+
+    def lock(self) -> AbstractAsyncContextManager[object]:
+        return asyncio.Lock()
 
     async def wait(self, event: asyncio.Event, seconds: float) -> None:
         with suppress(TimeoutError):

@@ -30,17 +30,23 @@ def consume(
     consumer: Blocking[Any] | Async[Any], config: Mapping[str, Any], topics: Iterable[str], *,
     identify: Identify | None = None, stop: Event | None = None,
 ) -> Coroutine[Any, Any, None] | None:
-    """Passes each poll to process_batch(), acknowledges it afterwards, and runs as many workers as `concurrency`.
+    """Processes the records of the topics, and runs as many workers for stored messages as the consumer's `concurrency`.
 
-    Await it if the consumer is one for asyncio. `config` has the settings of confluent-kafka, with `bootstrap.servers`
-    and `group.id`. A message's id is the record's last header `id`, its context the Kafka key, and its type the topic.
+    Await it if the consumer is one for asyncio. `config` has the settings of confluent-kafka, with `bootstrap.servers` and
+    `group.id`. A message's id is the record's last header `id`, its context the Kafka key, and its type the topic.
 
-    `identify` gets that message, and returns one with another id, context, type or position, as dataclasses.replace()
-    does. If it raises Permanent, or a parser's error such as ValueError, the record becomes a dead letter. After any
-    other error, the record is repeated, and all others wait. While one call outlives the lease, is_alive() is false.
+    A record is acknowledged once the inbox has it and all earlier ones. With a `concurrency` above 1, the loop reads on
+    while earlier messages run, so a slow message holds back only those with its context or its id. Otherwise it passes each
+    poll to process_batch(), and finishes it before it reads the next. It also does that at SERIALIZABLE, with `test_pool`,
+    and if you have overridden process_batch().
+
+    `identify` gets each message, and returns one with another id, context, type or position, as dataclasses.replace() does.
+    If it raises Permanent, or a parser's error such as ValueError, the record becomes a dead letter. After any other error,
+    the record is repeated, and all later ones wait. While one call outlives the lease, is_alive() is false.
 
     It runs until `stop` is set, by default at SIGTERM or Ctrl-C, and outlasts outages of Kafka and of the database. The
-    running poll then finishes, within the consumer's shutdown_timeout. It raises a fatal error of Kafka or the workers.
+    running handlers then finish, within the consumer's shutdown_timeout, and Kafka redelivers the polls that are
+    unfinished. It raises a fatal error of Kafka or the workers.
     """
     if not isinstance(consumer, Blocking | Async):
         raise wrong_type("consumer", "a Consumer or an AsyncConsumer", consumer)

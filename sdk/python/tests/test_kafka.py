@@ -1,7 +1,6 @@
 """kafka.consume() on the cluster that is built into librdkafka. examples/kafka/tests has the cases for a real broker."""
 
 import asyncio
-import ctypes
 import json
 import os
 import signal
@@ -11,13 +10,12 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
-from uuid import uuid4
 
 import confluent_kafka
 import psycopg2
@@ -28,70 +26,17 @@ from sequential_inbox._kafka.service import poll_size
 from sequential_inbox._styles import finish
 from sequential_inbox.kafka import consume
 
-from stacks import NAMES, Stack, settled, started
-from support import NEVER, PATIENCE, execute, ledger, sessions, stored, until, value
+from stacks import NAMES, settled, started
+from support import NEVER, execute, ledger, sessions, stored, until, value
+from topics import BOTH_STYLES, Topic
 
-BOTH_STYLES = ["psycopg2", "asyncpg"]
 RECORD = Message("id", "key", b"{}", type="topic", message_key=b"key", headers={"kafka_record": "topic-0@0"})
 
 
-class Topic:
-    """Has a group of its own. All records go to one partition."""
-
-    def __init__(self, producer: Any) -> None:
-        self.producer, self.name = producer, uuid4().hex
-        [broker] = producer.list_topics(self.name, PATIENCE).brokers.values()
-        self.config: dict[str, Any] = {"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": self.name}
-        if confluent_kafka.libversion()[1] >= 0x020C0000:  # with the older protocol, each join takes three seconds
-            self.config["group.protocol"] = "consumer"
-
-    def send(self, id: str | None, key: bytes | None = b"key", payload: bytes | None = b"{}", headers: Any = ()) -> None:
-        self.producer.produce(self.name, payload, key, partition=0, headers=[*headers, ("id", id)])
-        assert self.producer.flush(PATIENCE) == 0
-
-    def send_header(self, name: bytes) -> None:
-        """confluent-kafka sends only names in UTF-8, but its librdkafka takes any."""
-        library = ctypes.CDLL(confluent_kafka.cimpl.__file__)
-        library.rd_kafka_conf_new.restype = library.rd_kafka_new.restype = ctypes.c_void_p
-        config = ctypes.c_void_p(library.rd_kafka_conf_new())
-        library.rd_kafka_conf_set(config, b"bootstrap.servers", self.config["bootstrap.servers"].encode(), None, 0)
-        producer = ctypes.c_void_p(library.rd_kafka_new(0, config, None, 0))
-        end, topic, partition, header = 0, 1, 3, 9  # rd_kafka_vtype_t
-        library.rd_kafka_producev(producer, topic, self.name.encode(), partition, 0, header, name, b"", ctypes.c_long(0), end)
-        assert library.rd_kafka_flush(producer, PATIENCE * 1000) == 0
-        library.rd_kafka_destroy(producer)
-
-    def committed(self) -> int:
-        group = confluent_kafka.Consumer(self.config)
-        [partition] = group.committed([confluent_kafka.TopicPartition(self.name, 0)], PATIENCE)
-        group.close()
-        return max(partition.offset, 0)
-
-    def consume_while(self, stack: Stack, consumer: Any, scene: Callable[[], Awaitable[object]], **options: Any) -> None:
-        """The scene runs in the consumer's event loop, if that has one."""
-        stop = threading.Event()
-
-        async def serve() -> None:
-            await settled(consume(consumer, self.config, [self.name], stop=stop, **options))
-
-        async def play() -> None:
-            try:
-                await scene()
-            finally:
-                stop.set()
-
-        stack.run_together(serve(), play())
-
-
-@fixture(scope="module")
-def producer() -> Any:
-    return confluent_kafka.Producer({"test.mock.num.brokers": 1, "linger.ms": 0, "log_level": 0})
-
-
 @fixture
-def topic(producer: Any) -> Iterator[Topic]:
+def topic() -> Iterator[Topic]:
     with patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01):
-        yield Topic(producer)
+        yield Topic()
 
 
 @mark.parametrize("name", NAMES)

@@ -4,7 +4,7 @@ import logging
 import math
 import operator
 import time
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._message import Message
 from .identity import unidentified
@@ -16,8 +16,9 @@ except ModuleNotFoundError as missing:
     advice = "sequential_inbox.kafka needs confluent-kafka: install that, or this package with its extra [kafka]"
     raise ModuleNotFoundError(advice, name=missing.name) from missing
 
-POLL_SECONDS = 0.1  # a stop waits this long for an empty poll
-# After the second, which comes with auto.offset.reset=error, librdkafka never fetches that partition again.
+POLL_SECONDS = 0.1  # a poll waits this long for a record, and so delays a stop by at most this
+# The errors that end consume(). The second comes with auto.offset.reset=error, and librdkafka then never fetches that
+# partition again.
 FATAL = confluent_kafka.KafkaError._FATAL, confluent_kafka.KafkaError._AUTO_OFFSET_RESET
 ALL_BROKERS_DOWN = confluent_kafka.KafkaError._ALL_BROKERS_DOWN
 ADVICE_SECONDS = 30  # between two warnings that no broker answers; librdkafka reports that after each attempt
@@ -29,11 +30,24 @@ NO_BROKER = (
 log = logging.getLogger("sequential_inbox")
 
 
+class Offset(NamedTuple):
+    """Where a partition goes on after a record."""
+
+    topic: str
+    partition: int
+    next_offset: int
+    leader_epoch: int | None  # lets the partition's next owner notice a truncated log
+
+
+class Record(NamedTuple):
+    message: Message
+    offset: Offset
+
+
 class Client:
     def __init__(self, consumer: str, settings: dict[str, Any], topics: list[str]) -> None:
         self.consumer, self.settings, self.topics = consumer, settings, topics
         self.kafka: Any = None
-        self.records: list[Any] = []  # of the last poll
         self.advised_at = -math.inf
 
     async def subscribe(self) -> None:
@@ -50,7 +64,7 @@ class Client:
         if own := self.settings.get("error_cb"):
             own(error)
 
-    async def poll(self, size: int) -> list[Message]:
+    async def poll(self, size: int) -> list[Record]:
         """Waits for one record, and adds those that have already arrived."""
         first = self.kafka.poll(POLL_SECONDS)
         events = [] if first is None else [first, *self.kafka.consume(size - 1, timeout=0)]
@@ -61,14 +75,14 @@ class Client:
                     failure.add_note(f"in the partition {event.topic()}-{event.partition()}")
                 raise failure
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
-        self.records = [it for it in events if it.error() is None]
-        return [read(it) for it in self.records]
+        return [Record(read(it), offset_after(it)) for it in events if it.error() is None]
 
-    async def acknowledge(self) -> None:
-        """Stores the offsets of the last poll, which auto-commit or close() then commits."""
-        for last in {(it.topic(), it.partition()): it for it in self.records}.values():
+    async def store(self, offsets: list[Offset]) -> None:
+        """Auto-commit or close() then commits them. That is right even after a rebalance: all before them is finished."""
+        for topic, partition, offset, epoch in offsets:
+            position = confluent_kafka.TopicPartition(topic, partition, offset, leader_epoch=-1 if epoch is None else epoch)
             try:
-                self.kafka.store_offsets(last)
+                self.kafka.store_offsets(offsets=[position])
             except confluent_kafka.KafkaException:
                 log.info("%s: a rebalance has taken a partition away, so its new owner gets duplicates", self.consumer)
 
@@ -77,8 +91,17 @@ class Client:
             self.kafka.close()
 
 
+def offset_after(record: Any) -> Offset:
+    return Offset(record.topic(), record.partition(), record.offset() + 1, record.leader_epoch())
+
+
+def last_offsets(records: list[Record]) -> list[Offset]:
+    """Returns one for each partition. That is all that must be kept of a poll until it is acknowledged."""
+    return list({it.offset[:2]: it.offset for it in records}.values())
+
+
 def read(record: Any) -> Message:
-    """Does what the clients for the other languages do, so that one service can take over from another."""
+    """Turns a record into a message, in the same way as the clients for the other languages, so that they can share a group."""
     payload, key = record.value(), record.key()
     place = {"kafka_record": f"{record.topic()}-{record.partition()}@{record.offset()}"}
     try:

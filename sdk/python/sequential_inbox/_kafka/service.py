@@ -1,4 +1,7 @@
-"""Runs the broker's loop beside the workers. When one of them ends, it stops the other."""
+"""Runs the *reader*, which passes Kafka's records to the consumer, beside the consumer's workers.
+
+When one of the two ends, it stops the other.
+"""
 
 import asyncio
 import logging
@@ -19,22 +22,28 @@ from .._signals import stop_for_work
 from .._styles import Event, Start, Style, Task, Threads, join
 from .._workers import TICK_SECONDS
 from .advice import advice_for
-from .client import Client
+from .client import Client, Offset, Record, last_offsets
+from .dispatch import REPEAT_SECONDS, Dispatcher, can_read_on
 from .identity import Identify, identified, place
 from .watch import Watch
 
 T = TypeVar("T")
 
 SMALLEST_POLL = 100
-REPEAT_SECONDS = 1
+IDLE_SECONDS = 1  # an idle thread then closes its connections of Django, which could otherwise die unnoticed
 
 log = logging.getLogger("sequential_inbox")
 
 
 class Service:
-    """One call of consume(). It leaves all else to other threads or tasks, so that nothing delays the shutdown_timeout."""
+    """One call of consume().
 
-    start_in_thread: Start  # that of the client
+    The caller's thread or task only waits for the stop. All work happens in other threads or tasks, so that nothing that
+    hangs can delay the shutdown_timeout.
+    """
+
+    stop: Event  # the application's, or that of the signals
+    start_in_thread: Start  # starts a task in the one thread that may call the client
 
     def __init__(self, consumer: Blocking[Any] | Async[Any], client: Client, identify: Identify | None) -> None:
         self.consumer, self.client, self.identify = consumer, client, identify
@@ -46,44 +55,48 @@ class Service:
         self.errors: list[BaseException] = []
         self.logged_kinds: set[str] = set()
 
+    def is_stopping(self) -> bool:
+        return self.stop.is_set() or self.stopping.is_set()
+
     async def run(self, given: Event | None) -> None:
         with (
-            stop_for_work() if given is None else nullcontext(given) as stop,
+            stop_for_work() if given is None else nullcontext(given) as self.stop,
             self.watch.running() if self.identify else nullcontext(),
             Threads().workers(1) as self.start_in_thread,
             self.style.workers(2) as start,
         ):
             try:
                 await self.call_client(self.client.subscribe())
-                await self.run_both(start, stop)
+                await self.run_both(start)
             finally:
                 await self.leave_group()
         if self.errors:
             raise self.errors[0]
 
-    async def run_both(self, start: Start, stop: Event) -> None:
+    async def run_both(self, start: Start) -> None:
         reading, working = start(self.guard(self.receive)), start(self.guard(self.work))
         try:
-            while not (stop.is_set() or self.stopping.is_set()):  # `stop` may be of the other style
+            while not self.is_stopping():  # we cannot wait for `stop`, which may be of the other style
                 await self.style.wait(self.stopping, TICK_SECONDS)
         finally:  # also after Ctrl-C, or if our own task is cancelled
             self.stopping.set()
             try:
                 await self.end_reader(reading)
-                await join(self.style, working, math.inf)  # they obey the shutdown_timeout themselves
+                await join(self.style, working, math.inf)  # work() obeys the shutdown_timeout itself
             finally:
                 self.reader.cancel()
                 reading.cancel()
                 working.cancel()
 
     async def end_reader(self, reading: Task) -> None:
+        """Waits for the reader's running handlers, and cancels them at the shutdown_timeout."""
         timeout = self.consumer.shutdown_timeout
         await join(self.style, reading, math.inf if timeout is None else timeout.total_seconds())
         if reading.done():
             return
         self.reader.cancel()
         log.info("%s: the shutdown_timeout has passed, and Kafka redelivers an unfinished poll", self.consumer.name)
-        # Only cancelled handlers are worth waiting for. The rest of the poll may be waiting for a connection.
+        # Wait only until the cancelled handlers' transactions have ended. Other tasks may be waiting for a connection.
         for _ in range(round(PROMPT_SECONDS / TICK_SECONDS)):
             if not self.reader.transactions:
                 break
@@ -91,7 +104,10 @@ class Service:
         reading.cancel()
 
     async def leave_group(self) -> None:
-        """Without a broker, that would take the group's session timeout."""
+        """Commits the stored offsets, and closes the client.
+
+        Without a broker, that takes the group's session timeout, so this waits only 10 seconds.
+        """
         await join(self.style, closing := self.start_client(self.client.close()), PROMPT_SECONDS)
         if closing.done():
             closing.result()
@@ -99,6 +115,7 @@ class Service:
             log.warning("%s: Kafka has not answered in time, and will redeliver the last records", self.consumer.name)
 
     async def guard(self, part: Callable[[], Awaitable[None]]) -> None:
+        """Runs the reader or the workers. When they end, it keeps their error for run(), and stops all other parts."""
         try:
             await part()
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
@@ -112,45 +129,90 @@ class Service:
 
     async def receive(self) -> None:
         current_worker.set(self.reader)  # each task has a context of its own
+        if not can_read_on(self.consumer):
+            return await self.read(None)
+        with self.style.workers(1 + self.consumer.concurrency, IDLE_SECONDS) as start:
+            dispatcher = Dispatcher(self.consumer, self, start)
+            reading = start(self.guard(partial(self.read, dispatcher)))
+            try:
+                await dispatcher.run()
+                await join(self.style, reading, math.inf)
+            finally:
+                reading.cancel()
+
+    async def read(self, dispatcher: Dispatcher[list[Offset]] | None) -> None:
+        """Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next."""
         size = poll_size(self.consumer)
         while not self.stopping.is_set():
-            if messages := await self.call_client(self.client.poll(size)):
-                await self.deliver(messages)
-                await self.call_client(self.client.acknowledge())
+            records = await self.call_client(self.client.poll(size))
+            while records:
+                messages, delay = await self.identify_first(records)
+                offsets, records = last_offsets(records[: len(messages)]), records[len(messages) :]
+                if messages and dispatcher:
+                    dispatcher.add_poll(messages, offsets)
+                elif messages:
+                    await self.deliver(messages)
+                    self.acknowledge(offsets)
+                if records:
+                    await self.pause(delay)
+            if dispatcher:
+                await dispatcher.wait_for_room()
+
+    async def identify_first(self, records: list[Record]) -> tuple[list[Message], float]:
+        """Returns the messages before the first record for which `identify` fails, and the seconds until its next try."""
+        name = self.consumer.name
+        messages: list[Message] = []
+        for message, _ in records:
+            if self.reader.is_cancelled:
+                raise Cancelled
+            try:
+                if self.identify:
+                    call = identified(name, message, self.identify, self.is_async, self.logged_kinds)
+                    message = await self.watch.during(place(message), call)
+            except Exception as error:
+                text = "%s: identify for the record %s will be repeated after %s\n%s"
+                log.warning(text, name, place(message), *kind_and_stack(error))
+                return messages, seconds_before_repeat(error)
+            if not message.id and "identity_error" not in (message.headers or {}):
+                log.warning("%s: the record %s has no id: check its header `id`, or identify", name, place(message))
+            messages.append(message)
+        return messages, 0
 
     async def deliver(self, messages: list[Message]) -> None:
-        if self.identify:
-            messages = [await self.identified(it, self.identify) for it in messages]
-        for it in messages:
-            if not it.id and "identity_error" not in (it.headers or {}):
-                log.warning("%s: the record %s has no id: check its header `id`, or identify", self.consumer.name, place(it))
-        await self.repeat("the records", partial(self.style.call, self.consumer.process_batch, messages), is_inbox_call=True)
-
-    async def identified(self, message: Message, identify: Identify) -> Message:
-        async def attempt() -> Message:
-            call = identified(self.consumer.name, message, identify, self.is_async, self.logged_kinds)
-            return await self.watch.during(place(message), call)
-
-        return await self.repeat(f"identify for the record {place(message)}", attempt, is_inbox_call=False)
-
-    async def repeat(self, subject: str, attempt: Callable[[], Awaitable[T]], *, is_inbox_call: bool) -> T:
-        """Raises Cancelled if the stop comes before a success."""
-        while not self.reader.is_cancelled:
+        """Repeats process_batch() until the inbox has all messages."""
+        while True:
             try:
-                return await attempt()
+                await self.style.call(self.consumer.process_batch, messages)
+                return
             except Exception as error:
-                kind, stack = kind_and_stack(error)
-                advice = advice_for(kind) if is_inbox_call else ""
-                log.warning("%s: %s will be repeated after %s%s\n%s", self.consumer.name, subject, kind, advice, stack)
-                delay = requested_delay(error)
-            self.style.close_connections()  # Django would keep one that has broken in `identify`
-            await self.style.wait(self.stopping, delay.total_seconds() if delay else REPEAT_SECONDS)
-            if self.stopping.is_set():
-                break
-        raise Cancelled
+                self.warn_of_repeat(error)
+                seconds = seconds_before_repeat(error)
+            await self.pause(seconds)
+
+    async def pause(self, seconds: float) -> None:
+        """Waits before a repeat. Raises Cancelled if the loop is stopping."""
+        self.style.close_connections()  # Django would keep one that has broken in `identify`
+        await self.style.wait(self.stopping, seconds)
+        if self.stopping.is_set():
+            raise Cancelled
+
+    def warn_of_repeat(self, error: Exception) -> None:
+        kind, stack = kind_and_stack(error)
+        log.warning("%s: the records will be repeated after %s%s\n%s", self.consumer.name, kind, advice_for(kind), stack)
+
+    def acknowledge(self, receipt: list[Offset]) -> None:
+        """Does not wait, because the client's thread may be in a poll. That thread stores the offsets before it closes."""
+        if not self.reader.is_cancelled:
+            self.start_in_thread(self.client.store(receipt))
+
+    def fail(self, error: BaseException) -> None:
+        """After the shutdown_timeout, the error only says that a handler was cancelled."""
+        if not self.reader.is_cancelled:
+            self.errors.append(error)
+        self.stopping.set()
 
     async def call_client(self, call: Coroutine[Any, Any, T]) -> T:
-        """Once the reader is cancelled, the client's thread may have ended."""
+        """Runs a call of the client in its thread. Once the reader is cancelled, that thread may have ended."""
         if self.reader.is_cancelled:
             call.close()
             raise Cancelled
@@ -166,7 +228,12 @@ class Service:
 
 
 def poll_size(policy: Policy[Any]) -> int:
-    """A poll fills a list, or a batch for each connection."""
+    """Returns the most records of a poll: enough for a bulk handler's list, or for a batch on each connection."""
     has_batches = policy.batch_size > 1 and not policy._is_bulk()
     for_all_connections = min(policy.batch_size * policy.concurrency, DEFAULT_LIST_SIZE) if has_batches else 0
     return max(SMALLEST_POLL, for_all_connections, policy.batch_size)
+
+
+def seconds_before_repeat(error: Exception) -> float:
+    delay = requested_delay(error)
+    return delay.total_seconds() if delay else REPEAT_SECONDS

@@ -1,0 +1,165 @@
+"""The messages that a broker's loop has read, but not yet finished (K1).
+
+This file knows neither the broker nor the database. It says which messages may run, which polls may be acknowledged,
+and whether the loop may read on. It has no lock of its own.
+
+Messages that have a *key* in common run one after the other, so each waits for its *predecessors*: the last unfinished
+message with each of its keys. A message is in one of four states:
+
+| state | meaning | next state |
+|---|---|---|
+| blocked | It has an unfinished predecessor. | ready, or taken together with its predecessors |
+| ready | It has none. | taken |
+| taken | A task has it. | finished, or given back to be blocked or ready again |
+| finished | The inbox has it, and the queue keeps only its poll's receipt. | |
+
+No operation looks at more than the messages that it is given or returns, and their direct successors.
+"""
+
+from collections import deque
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import dataclass, field
+from heapq import heappop, heappush
+from operator import attrgetter
+from typing import Any, Generic, NamedTuple, TypeVar
+
+M = TypeVar("M")  # a message
+R = TypeVar("R")  # a receipt: what the broker needs to acknowledge one poll
+
+
+class Limits(NamedTuple):
+    """The loop stops reading while one of these is reached. Its last poll can exceed them."""
+
+    unfinished: int
+    bytes: int  # of the unfinished messages
+    unacknowledged: int  # finished messages behind an unfinished one; after a crash, the broker delivers them all again
+
+
+class Arrival(NamedTuple, Generic[M]):
+    """What the queue must know about a message."""
+
+    message: M
+    keys: Sequence[Hashable]
+    bytes: int
+
+
+@dataclass(slots=True)
+class Poll(Generic[R]):
+    receipt: R
+    length: int
+    unfinished: int
+
+
+@dataclass(slots=True, eq=False, repr=False)
+class Entry(Generic[M]):
+    """An unfinished message. One that shares two keys with another counts twice, in `predecessors` and `successors`."""
+
+    message: M
+    keys: Sequence[Hashable]
+    bytes: int
+    number: int  # its place in the order of reading
+    poll: Poll[Any]
+    is_taken: bool = False
+    predecessors: int = 0
+    successors: "list[Entry[M]]" = field(default_factory=list)
+
+
+class Queue(Generic[M, R]):
+    def __init__(self, limits: Limits) -> None:
+        self.limits = limits
+        self.ready: list[tuple[int, Entry[M]]] = []  # a heap, by number
+        self.newest: dict[Hashable, Entry[M]] = {}  # the last unfinished message with each key
+        self.polls: deque[Poll[R]] = deque()  # those that are not acknowledged
+        self.added = 0  # how many messages it has ever got
+        self.unfinished = self.bytes = self.unacknowledged = 0  # see Limits
+        self.taken = 0
+
+    def has_room(self) -> bool:
+        limits = self.limits
+        return self.unfinished < limits.unfinished and self.bytes < limits.bytes and self.unacknowledged < limits.unacknowledged
+
+    def add_poll(self, arrivals: Sequence[Arrival[M]], receipt: R) -> None:
+        self.polls.append(poll := Poll(receipt, len(arrivals), len(arrivals)))
+        for message, keys, size in arrivals:
+            entry = Entry(message, keys, size, self.added, poll)
+            for key in keys:
+                if previous := self.newest.get(key):
+                    previous.successors.append(entry)
+                    entry.predecessors += 1
+                self.newest[key] = entry
+            self.added += 1
+            self.unfinished += 1
+            self.bytes += size
+            self.offer(entry)
+
+    def offer(self, entry: Entry[M]) -> None:
+        """Makes the message ready, unless it is blocked or taken."""
+        if not entry.predecessors and not entry.is_taken:
+            heappush(self.ready, (entry.number, entry))
+
+    def can_fill(self, count: int) -> bool:
+        """Returns whether a share could have so many messages."""
+        return len(choose((entry for _, entry in self.ready), count, count)) == count
+
+    def take(self, enough: int, most: int) -> list[Entry[M]]:
+        """Returns a *share*: messages that one task may run in this order.
+
+        With `enough` messages, it leaves the other ready ones to other tasks. Up to `most`, it still takes those that wait
+        for its own, because no other task could run them. The task must finish the messages from the first one on, and
+        can give them back from the last one on.
+        """
+        oldest_first = (heappop(self.ready)[1] for _ in range(len(self.ready)))
+        share = sorted(choose(oldest_first, enough, most), key=attrgetter("number"))
+        for it in share:
+            it.is_taken = True
+        self.taken += len(share)
+        return share
+
+    def give_back(self, entry: Entry[M]) -> None:
+        entry.is_taken = False
+        self.taken -= 1
+        self.offer(entry)
+
+    def finish(self, entry: Entry[M]) -> None:
+        self.taken -= 1
+        self.unfinished -= 1
+        self.bytes -= entry.bytes
+        self.unacknowledged += 1
+        entry.poll.unfinished -= 1
+        for key in entry.keys:
+            if self.newest[key] is entry:
+                del self.newest[key]
+        for it in entry.successors:
+            it.predecessors -= 1
+            self.offer(it)
+        entry.successors.clear()  # whoever still has this entry must not keep all later payloads of its key alive
+
+    def acknowledge(self) -> list[R]:
+        """Removes the polls that end before the oldest unfinished message, and returns their receipts in order."""
+        receipts = []
+        while self.polls and not self.polls[0].unfinished:
+            poll = self.polls.popleft()
+            self.unacknowledged -= poll.length
+            receipts.append(poll.receipt)
+        return receipts
+
+
+def choose(ready: Iterator[Entry[M]], enough: int, most: int) -> list[Entry[M]]:
+    """Chooses a ready message, all that wait only for chosen ones, and then the next ready message.
+
+    A share thus holds as few keys as possible, and leaves the others to other tasks. Each message that this function draws
+    from `ready` is in the result.
+    """
+    chosen: list[Entry[M]] = []
+    followers: list[Entry[M]] = []
+    chosen_predecessors: dict[Entry[M], int] = {}
+    while len(chosen) < most:
+        entry = followers.pop() if followers else next(ready, None) if len(chosen) < enough else None
+        if entry is None:
+            break
+        chosen.append(entry)
+        for it in entry.successors:
+            chosen_predecessors[it] = count = chosen_predecessors.get(it, 0) + 1
+            if count == it.predecessors:
+                followers.append(it)
+    return chosen

@@ -1,0 +1,121 @@
+"""Compares the Kafka loop's queue with a model that looks at all messages, while tasks act at random."""
+
+from collections import deque
+from dataclasses import dataclass
+from random import Random
+
+from pytest import mark
+from sequential_inbox._kafka.queue import Arrival, Entry, Limits, Queue
+
+LIMITS = Limits(unfinished=30, bytes=400, unacknowledged=60)
+TASKS = 4
+
+
+@dataclass
+class Modelled:
+    keys: list[tuple[str, int]]
+    bytes: int
+    task: int | None = None  # that has taken it
+
+
+class World:
+    """A message is its own number, and a receipt is the number that follows its poll."""
+
+    def __init__(self, seed: int) -> None:
+        self.random = Random(seed)
+        self.contexts, self.ids = self.random.choice([1, 3, 100]), self.random.choice([10, 1000])
+        self.queue: Queue[int, int] = Queue(LIMITS)
+        self.unfinished: dict[int, Modelled] = {}
+        self.shares: list[deque[Entry[int]]] = [deque() for _ in range(TASKS)]
+        self.receipts: list[int] = []  # of the polls that are not acknowledged
+        self.count = self.acknowledged = 0
+
+    def may_run(self, number: int, task: int = -1) -> bool:
+        """Returns whether all earlier messages with one of its keys are finished, or taken by this task."""
+        keys = set(self.unfinished[number].keys)
+        return all(it.task == task or keys.isdisjoint(it.keys) for other, it in self.unfinished.items() if other < number)
+
+    def read(self) -> None:
+        arrivals = []
+        for _ in range(self.random.randrange(8)):
+            keys = [("id", self.random.randrange(self.ids)), ("context", self.random.randrange(self.contexts))]
+            self.unfinished[self.count] = it = Modelled(keys[: self.random.choice([0, 1, 2, 2, 2])], self.random.randrange(30))
+            arrivals.append(Arrival(self.count, it.keys, it.bytes))
+            self.count += 1
+        self.queue.add_poll(arrivals, self.count)
+        self.receipts.append(self.count)
+
+    def take(self, task: int) -> None:
+        waiting = [number for number, it in self.unfinished.items() if it.task is None]
+        oldest_ready = next(([it] for it in waiting if self.may_run(it)), [])
+        enough = self.random.randint(1, most := self.random.randint(1, 9))
+        can_fill = self.queue.can_fill(enough)
+        self.shares[task] += self.queue.take(enough, most)
+        numbers = [it.message for it in self.shares[task]]
+        assert len(numbers) <= most and can_fill == (len(numbers) >= enough)
+        assert numbers == sorted(set(numbers)) and numbers[:1] == oldest_ready, "progress"
+        for it in numbers:
+            assert it in waiting and self.may_run(it, task), "order"
+            self.unfinished[it].task = task
+        assert can_fill or not any(self.may_run(it, task) for it in waiting if it not in numbers), "a short share"
+
+    def finish(self, task: int) -> None:
+        entry = self.shares[task].popleft()
+        assert self.may_run(entry.message), "order"
+        del self.unfinished[entry.message]
+        self.queue.finish(entry)
+
+    def give_back(self, task: int, kept: int) -> None:
+        while len(self.shares[task]) > kept:
+            self.queue.give_back(entry := self.shares[task].pop())
+            self.unfinished[entry.message].task = None
+
+    def check_offsets_and_bounds(self) -> None:
+        oldest = min(self.unfinished, default=self.count)
+        expected = [it for it in self.receipts if it <= oldest]
+        assert self.queue.acknowledge() == expected, "offsets"
+        self.receipts, self.acknowledged = self.receipts[len(expected) :], max(expected, default=self.acknowledged)
+        unfinished = len(self.unfinished)
+        used = unfinished, sum(it.bytes for it in self.unfinished.values()), self.count - self.acknowledged - unfinished
+        assert self.queue.has_room() == all(it < limit for it, limit in zip(used, LIMITS, strict=True)), "bounds"
+        assert (self.queue.unfinished, self.queue.taken) == (unfinished, sum(map(len, self.shares)))
+
+    def step(self) -> None:
+        """Task 0 is slow, so that finished messages pile up behind its share."""
+        task, action = self.random.randrange(TASKS), self.random.randrange(10)
+        if action < 2 and self.queue.has_room():
+            self.read()
+        elif not self.shares[task]:
+            self.take(task)
+        elif task == 0 and self.random.randrange(50):
+            return
+        elif action == 2:
+            self.give_back(task, self.random.randint(0, len(self.shares[task])))
+        else:
+            self.finish(task)
+        self.check_offsets_and_bounds()
+
+    def drain(self) -> None:
+        for task in range(TASKS):
+            self.give_back(task, 0)
+        while self.queue.ready:
+            self.take(0)
+            while self.shares[0]:
+                self.finish(0)
+        self.check_offsets_and_bounds()
+
+
+@mark.parametrize("seed", range(20))
+def test_random_histories_keep_order_bounds_progress_and_offsets(seed: int) -> None:
+    world = World(seed)
+    for _ in range(800):
+        world.step()
+    world.drain()
+    assert world.acknowledged == world.count
+    assert not (world.queue.newest or world.queue.polls or world.queue.bytes)
+
+
+def test_a_share_takes_whole_contexts_and_leaves_the_others() -> None:
+    queue: Queue[str, None] = Queue(LIMITS)
+    queue.add_poll([Arrival(it, [it], 0) for it in "abcabcabcddddddd"], None)
+    assert ["".join(it.message for it in queue.take(2, 5)) for _ in range(5)] == ["aaa", "bbb", "ccc", "ddddd", ""]

@@ -1,0 +1,242 @@
+"""kafka.consume() with `concurrency` reads on while earlier messages run (K1). An id's first letter is its Kafka key."""
+
+import threading
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Any
+from unittest.mock import patch
+
+from opentelemetry import trace
+from pytest import LogCaptureFixture, fixture, mark, raises
+from sequential_inbox import Message, Permanent
+from sequential_inbox._kafka.queue import Limits
+from sequential_inbox.kafka import consume
+from sqlalchemy import event
+
+from stacks import settled, started
+from support import NEVER, ledger, sessions, stored, transactions, value
+from topics import BOTH_STYLES, Topic
+
+tenant: ContextVar[str] = ContextVar("tenant")
+record: ContextVar[str | None] = ContextVar("record")
+
+
+@fixture
+def topic() -> Iterator[Topic]:
+    with (
+        patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._kafka.dispatch.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
+    ):
+        yield Topic()
+
+
+def send(topic: Topic, ids: str) -> None:
+    """Sends them in one batch, so that they arrive in one poll."""
+    topic.send_together([(it, it[0].encode()) for it in ids.split()])
+
+
+def booked(key: str) -> list[str]:
+    return [it for it in ledger() if it[0] == key]
+
+
+@mark.parametrize("name", ["django", "pool", "async_pool"])
+def test_a_slow_message_holds_back_its_key_its_id_and_its_offset(name: str, topic: Topic) -> None:
+    """The slow one ends after the stop, which must not start those behind it."""
+
+    async def handle(db: Any, message: Message) -> None:
+        begun.append(message.id)
+        if message.id == "a1":
+            await stack.until(topic.stop.is_set)
+        await stack.book(db, message)
+
+    async def scene() -> None:
+        await stack.until(lambda: begun)
+        topic.send("a2", b"a")
+        topic.send("a1", b"twin")
+        send(topic, "b1 c1 b2")
+        topic.send("keyless", None)
+        await stack.until(lambda: len(ledger()) == 4)
+
+    begun: list[str | None] = []
+    send(topic, "a1")
+    with started(name, size=4) as stack:
+        topic.consume_while(stack, stack.consumer("billing", handle, concurrency=3), scene)
+    assert (booked("a"), booked("b"), len(begun), topic.committed()) == (["a1"], ["b1", "b2"], 5, 1)
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_records_without_keys_run_side_by_side(name: str, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        begun.add(message.id)
+        await stack.until(lambda: len(begun) == 3)
+        await stack.book(db, message)
+
+    begun: set[str | None] = set()
+    topic.send_together([("a", None), ("b", None), ("c", b"")])
+    with started(name, size=5) as stack:
+        consumer = stack.consumer("billing", handle, concurrency=3)
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 3))
+    assert topic.committed() == 3
+
+
+@mark.parametrize("name", ["django", "asyncpg"])
+def test_a_handler_has_the_variables_of_the_caller_and_of_identify(name: str, topic: Topic) -> None:
+    """Each handler looks only after the next record is identified, and then changes a variable."""
+
+    def identify(message: Message) -> Message:
+        record.set(message.id)
+        identified.append(message.id)
+        return message
+
+    async def handle(db: Any, message: Message) -> None:
+        if message.id != "a3":
+            send(topic, "a2" if message.id == "a1" else "a3")
+        await stack.until(lambda: message.id == "a3" or identified[-1] != message.id)
+        seen.append((tenant.get(), record.get(), trace.get_current_span().get_span_context().trace_id))
+        tenant.set("changed")
+        if message.id == "a3":
+            topic.stop.set()
+
+    async def main() -> None:
+        tenant.set("shop")
+        with trace.use_span(trace.NonRecordingSpan(trace.SpanContext(7, 1, is_remote=False))):
+            await settled(consume(consumer, topic.config, [topic.name], identify=identify, stop=topic.stop))
+
+    identified: list[str | None] = []
+    seen: list[object] = []
+    send(topic, "a1")
+    with started(name, size=4) as stack:
+        consumer = stack.consumer("billing", handle, concurrency=2)
+        stack.run(main())
+    assert seen == [("shop", "a1", 7), ("shop", "a2", 7), ("shop", "a3", 7)]
+
+
+def test_djangos_threads_keep_their_connections_until_they_are_idle(topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        connections.add((threading.current_thread(), await stack.execute(db, "SELECT pg_backend_pid()")))
+        await stack.book(db, message)
+
+    async def scene() -> None:
+        await stack.until(lambda: len(ledger()) == 20)
+        await stack.until(lambda: not any(sessions(f"pid = {pid}") for _, pid in connections))
+
+    connections: set[tuple[threading.Thread, int]] = set()
+    send(topic, " ".join(f"a{it}" for it in range(20)))
+    with started("django") as stack:
+        topic.consume_while(stack, stack.consumer("billing", handle, concurrency=2), scene)
+    assert len(connections) < 10  # two, unless a busy machine has kept a thread idle for a second
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_busy_key_keeps_its_batches_in_a_pool_of_two_with_a_full_queue(name: str, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        async with stack.transaction() as second:
+            await stack.execute(second, "SELECT 1")
+        await stack.book(db, message)
+
+    ids = [f"a{it}" for it in range(30)]
+    send(topic, " ".join(ids))
+    with (
+        started(name, size=2) as stack,
+        patch("sequential_inbox._kafka.service.poll_size", return_value=10),
+        patch("sequential_inbox._kafka.dispatch.LIMITS", Limits(10, 2**20, 100)),
+    ):
+        consumer = stack.consumer("billing", handle, concurrency=16, batch_size=10)
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 30))
+    assert (ledger(), topic.committed()) == (ids, 30) and transactions() < 20
+
+
+@mark.parametrize("reason", ["test_pool", "serializable", "override"])
+def test_some_consumers_still_get_whole_polls(reason: str, topic: Topic) -> None:
+    send(topic, "a1 b1")
+    with started("pool", size=4) as stack:
+        options = {"test_pool": reason == "test_pool", "isolation": reason if reason == "serializable" else None}
+        if reason == "override":
+            base = stack.consumer_class
+            stack.consumer_class = type("Tenant", (base,), {"process_batch": lambda *it: base.process_batch(*it)})
+        consumer = stack.consumer("billing", stack.book, concurrency=2, **options)
+        with patch.object(consumer, "_process_batch", wraps=consumer._process_batch) as process_batch:
+            topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2))
+    assert [it.id for call in process_batch.call_args_list for it in call.args[0]] == ["a1", "b1"]
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_an_outage_is_repeated_in_order_and_stores_nothing(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
+    def connect(*_: object) -> None:
+        if caplog.text.count("the records will be repeated") < 3:
+            raise ConnectionRefusedError
+
+    send(topic, "a1 b1 a2 c1 b2 a3")
+    with started(name, size=4) as stack:
+        event.listen(getattr(stack.source, "sync_engine", stack.source), "do_connect", connect)
+        consumer = stack.consumer("billing", stack.book, concurrency=3)
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 6))
+    assert (booked("a"), booked("b"), topic.committed()) == (["a1", "a2", "a3"], ["b1", "b2"], 6)
+    assert value("SELECT count(*) FROM inbox.sequenced_message") == 0
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_an_error_of_one_message_holds_back_only_its_key(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
+    async def deliver(job: Any) -> Any:
+        if job.message.id == "a1" and len(booked("b")) < 2:
+            raise error
+        return await type(consumer)._deliver(consumer, job)
+
+    error = RuntimeError("secret")
+    send(topic, "a1 a2 b1 b2")
+    with started(name, size=4) as stack:
+        consumer = stack.consumer("billing", stack.book, concurrency=2)
+        with patch.object(consumer, "_deliver", deliver):
+            topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 4))
+    assert (ledger(), topic.committed()) == (["b1", "b2", "a1", "a2"], 4)
+    assert "the records will be repeated after RuntimeError" in caplog.text and "secret" not in caplog.text
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_failing_identify_holds_back_only_the_later_records(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
+    def identify(message: Message) -> Message:
+        if message.id == "b1":
+            raise ConnectionError
+        return message
+
+    async def scene() -> None:
+        await stack.until(lambda: ledger() and caplog.text.count("-0@1 will be repeated") >= 3)
+
+    send(topic, "a1 b1 c1")
+    with started(name, size=4) as stack:
+        topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), scene, identify=identify)
+    assert (ledger(), topic.committed()) == (["a1"], 1)
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_failed_list_is_split_and_a_later_one_passes_it(name: str, topic: Topic) -> None:
+    async def handle(db: Any, given: list[Message]) -> None:
+        ids = [it.id for it in given]
+        if "b1" in ids:
+            raise Permanent
+        if "c1" in ids:
+            send(topic, "d1 d2")
+            await stack.until(lambda: booked("d"))
+        for it in given:
+            await stack.book(db, it)
+
+    send(topic, "a1 b1 c1 a2")
+    with started(name, size=4) as stack:
+        consumer = stack.bulk_consumer("billing", handle, concurrency=2)
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 5))
+    assert (ledger(), stored(), topic.committed()) == (["a1", "d1", "d2", "c1", "a2"], ["b1"], 6)
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_an_exit_in_a_batch_is_recorded_and_ends_the_call(name: str, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "a3":
+            raise SystemExit
+        await stack.book(db, message)
+
+    send(topic, "a1 a2 a3 a4")
+    with started(name, size=4) as stack, raises(SystemExit):
+        consumer = stack.consumer("billing", handle, concurrency=2, batch_size=10, backoff=NEVER)
+        stack.run(consume(consumer, topic.config, [topic.name], stop=topic.stop))
+    assert (ledger(), stored(), topic.committed()) == (["a1", "a2"], ["a3"], 0)
