@@ -126,6 +126,7 @@ def probe_outage(group: list[Job]) -> None:
         it.runs_alone = True
     for it in group:
         it.has_met_outage = True
+    group[-1].ends_part = True  # keeps the rest with its task in the Kafka loop, whose queue would forget the outage
 
 
 def lists_or_batches(consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> Batches:

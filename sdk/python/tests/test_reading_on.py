@@ -1,11 +1,14 @@
 """kafka.consume() with `concurrency` reads on while earlier messages run (K1). An id's first letter is its Kafka key."""
 
+import logging
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from contextvars import ContextVar
 from typing import Any
 from unittest.mock import patch
 
+import psycopg2
 from opentelemetry import trace
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent
@@ -226,6 +229,29 @@ def test_a_failed_list_is_split_and_a_later_one_passes_it(name: str, topic: Topi
         consumer = stack.bulk_consumer("billing", handle, concurrency=2)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 5))
     assert (ledger(), stored(), topic.committed()) == (["a1", "d1", "d2", "c1", "a2"], ["b1"], 6)
+
+
+def test_a_list_that_meets_a_lock_is_tried_only_twice(topic: Topic, caplog: LogCaptureFixture) -> None:
+    """Another member of the group is still in the transaction of the list's last message."""
+
+    async def handle(db: Any, given: list[Message]) -> None:
+        for it in given:
+            await stack.book(db, it)
+
+    async def scene() -> None:
+        await stack.until(lambda: len(ledger()) == 5)
+        other.rollback()
+
+    caplog.set_level(logging.INFO, "sequential_inbox")
+    send(topic, "a1 b1 c1 d1 e1 f1")
+    with (
+        started("psycopg2", size=4, connect_args={"options": "-c lock_timeout=100"}) as stack,
+        closing(psycopg2.connect("")) as other,
+    ):
+        take = "SELECT inbox.inbox_take(consumer => 'billing', id => 'f1', context => 'f', type => %s, payload => ''::bytea)"
+        other.cursor().execute(take, [topic.name])
+        topic.consume_while(stack, stack.bulk_consumer("billing", handle, concurrency=2), scene)
+    assert caplog.text.count("is rolled back after 55P03") == 2
 
 
 @mark.parametrize("name", BOTH_STYLES)
