@@ -1,7 +1,6 @@
 """kafka.consume() with `concurrency` reads on while earlier messages run (K1). An id's first letter is its Kafka key."""
 
 import logging
-import threading
 from collections.abc import Iterator
 from contextlib import closing
 from contextvars import ContextVar
@@ -116,19 +115,40 @@ def test_a_handler_has_the_variables_of_the_caller_and_of_identify(name: str, to
 
 
 def test_djangos_threads_keep_their_connections_until_they_are_idle(topic: Topic) -> None:
+    """Both threads get a connection, and only that of the first stays."""
+
     async def handle(db: Any, message: Message) -> None:
-        connections.add((threading.current_thread(), await stack.execute(db, "SELECT pg_backend_pid()")))
+        pids.add(await stack.execute(db, "SELECT pg_backend_pid()"))
+        await stack.until(lambda: len(pids) >= 2)
         await stack.book(db, message)
 
     async def scene() -> None:
         await stack.until(lambda: len(ledger()) == 20)
-        await stack.until(lambda: not any(sessions(f"pid = {pid}") for _, pid in connections))
+        await stack.until(lambda: sum(sessions(f"pid = {it}") for it in pids) == 1)
 
-    connections: set[tuple[threading.Thread, int]] = set()
-    send(topic, " ".join(f"a{it}" for it in range(20)))
+    pids: set[int] = set()
+    send(topic, " ".join(f"{key}{it}" for it in range(10) for key in "ab"))
     with started("django") as stack:
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=2), scene)
-    assert len(connections) < 10  # two, unless a busy machine has kept a thread idle for a second
+    assert len(pids) < 10  # two, unless a busy machine has kept a thread idle for a second
+
+
+def test_django_does_not_log_in_for_each_message_of_a_quiet_topic(topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        pids.add(await stack.execute(db, "SELECT pg_backend_pid()"))
+        await stack.book(db, message)
+
+    async def scene() -> None:
+        for number in range(6):
+            sent.append(f"a{number}")
+            send(topic, sent[-1])
+            await stack.until(lambda: ledger() == sent)
+
+    sent: list[str] = []
+    pids: set[int] = set()
+    with started("django") as stack, patch("sequential_inbox._kafka.service.IDLE_SECONDS", 0.001):
+        topic.consume_while(stack, stack.consumer("billing", handle, concurrency=4), scene)
+    assert len(pids) <= 2  # one, unless a message has arrived before the last one's task has ended
 
 
 @mark.parametrize("name", BOTH_STYLES)

@@ -13,9 +13,11 @@ import inspect
 import math
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import nullcontext
 from contextvars import Context, copy_context
 from dataclasses import dataclass
+from heapq import heappop, heappush
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
 from .._batches import Batches
@@ -66,6 +68,7 @@ class Share:
     entries: list[Entry[Queued]]  # the messages that its task has not finished or given back
     batches: Batches  # runs them
     wake: Event  # ends its task's wait for a permit
+    slot: int  # the index of the thread that runs its task
 
 
 def can_read_on(consumer: AnyStyle[Any]) -> bool:
@@ -83,8 +86,9 @@ def can_read_on(consumer: AnyStyle[Any]) -> bool:
 class Dispatcher(Generic[R]):
     """Whoever changes the queue also starts the tasks that have become due, which saves threads a switch for each message."""
 
-    def __init__(self, consumer: AnyStyle[Any], loop: Loop[R], start: Start) -> None:
-        self.consumer, self.loop, self.start, self.style = consumer, loop, start, consumer._style
+    def __init__(self, consumer: AnyStyle[Any], loop: Loop[R], starts: Sequence[Start]) -> None:
+        """`starts` has one function for each of the `concurrency` tasks, and each has its own thread."""
+        self.consumer, self.loop, self.starts, self.style = consumer, loop, starts, consumer._style
         self.tasks: set[Task] = set()
         self.changed = self.style.event()  # wakes run()
         self.may_have_room = self.style.event()  # wakes wait_for_room()
@@ -94,6 +98,8 @@ class Dispatcher(Generic[R]):
         self.lock = threading.Lock()  # guards all that follows; nobody awaits anything while holding it
         self.queue: Queue[Queued, R] = Queue(LIMITS)
         self.shares: set[Share] = set()  # one for each running task
+        # A heap. A share gets the first free thread, because Django opens a connection for each thread that is used.
+        self.free_slots = list(range(len(starts)))
         self.semaphore, self.most_tasks = consumer._semaphore(), 1
         self.is_failing = False  # whether a task has met an error, and no message has finished since
         self.taken_at = self.finished_at = self.warned_at = -math.inf
@@ -103,7 +109,7 @@ class Dispatcher(Generic[R]):
         arrivals = [arrival_of(consumer._prepare(it), context) for it in messages]
         semaphore = consumer._semaphore()  # the application can resize or replace the pool
         with self.lock:
-            self.semaphore, self.most_tasks = semaphore, min(consumer.concurrency, semaphore.limit or consumer.concurrency)
+            self.semaphore, self.most_tasks = semaphore, min(len(self.starts), semaphore.limit or len(self.starts))
             self.queue.add_poll(arrivals, receipt)
         self.after_change()
 
@@ -146,11 +152,12 @@ class Dispatcher(Generic[R]):
             if ended:
                 self.keep(ended, 0)
                 self.shares.remove(ended)
+                heappush(self.free_slots, ended.slot)
             while (seconds := self.seconds_until_due()) <= 0:
                 due.append(self.take_share())
         for share in due:
             # The task gets a copy of the context in which it is started. Only one thread at a time can be in a context.
-            task = share.entries[0].message.context.copy().run(self.start, self.run_task(share))
+            task = share.entries[0].message.context.copy().run(self.starts[share.slot], self.run_task(share))
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
         return seconds
@@ -173,7 +180,7 @@ class Dispatcher(Generic[R]):
         per_task = max(math.ceil(self.queue.unfinished / self.most_tasks), DEFAULT_LIST_SIZE if consumer._is_bulk() else 1)
         entries = self.queue.take(share_size(consumer, size, per_task), size.messages())
         batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
-        self.shares.add(share := Share(entries, batches, self.style.event()))
+        self.shares.add(share := Share(entries, batches, self.style.event(), heappop(self.free_slots)))
         self.keep(share, len(batches.next_group()) or 1)
         self.taken_at = time.monotonic()
         return share

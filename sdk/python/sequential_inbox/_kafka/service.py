@@ -7,7 +7,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from functools import partial
 from typing import Any, TypeVar
 
@@ -30,7 +30,7 @@ from .watch import Watch
 T = TypeVar("T")
 
 SMALLEST_POLL = 100
-IDLE_SECONDS = 1  # an idle thread then closes its connections of Django, which could otherwise die unnoticed
+IDLE_SECONDS = 1  # an idle thread, except the first, then closes its connections of Django
 
 log = logging.getLogger("sequential_inbox")
 
@@ -131,8 +131,10 @@ class Service:
         current_worker.set(self.reader)  # each task has a context of its own
         if not can_read_on(self.consumer):
             return await self.read(None)
-        with self.style.workers(1 + self.consumer.concurrency, IDLE_SECONDS) as start:
-            dispatcher = Dispatcher(self.consumer, self, start)
+        with self.style.workers(1) as start, ExitStack() as threads:
+            # The first thread keeps its connections, or each message of a quiet topic would need a new one.
+            limits = [None] + [IDLE_SECONDS] * (self.consumer.concurrency - 1)
+            dispatcher = Dispatcher(self.consumer, self, [threads.enter_context(self.style.workers(1, it)) for it in limits])
             reading = start(self.guard(partial(self.read, dispatcher)))
             try:
                 await dispatcher.run()
