@@ -60,6 +60,8 @@ export class Dispatcher {
   #coming = 0;
   /** Whether a transaction has rejected, and no message has finished since. */
   #isFailing = false;
+  /** How many messages a bulk handler would finish in half its timeout, at its last speed. */
+  #fitting = 0;
   #takenAt = -Infinity;
   #finishedAt = -Infinity;
   #warnedAt = -Infinity;
@@ -134,9 +136,12 @@ export class Dispatcher {
 
   /** Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that. */
   get #shareSize(): Size {
-    const { isBulk } = this.#settings;
+    const { isBulk, batchSize, timeoutMs } = this.#settings;
+    // A list that outlasts the timeout runs twice.
+    const isLimited = isBulk && timeoutMs !== undefined;
+    const most = isLimited ? Math.max(this.#fitting, MIN_MESSAGES_PER_TASK, Math.ceil(batchSize / this.#maxTasks)) : Infinity;
     const perTask = Math.max(Math.ceil(this.#queue.unfinishedCount / this.#maxTasks), isBulk ? DEFAULT_LIST_SIZE : 1);
-    return { enough: shareSize(this.#processor, isBulk, perTask), most: shareSize(this.#processor, isBulk, Infinity) };
+    return { enough: shareSize(this.#processor, isBulk, perTask), most: shareSize(this.#processor, isBulk, most) };
   }
 
   /** Never rejects. The share outlives each error, so that its messages always go back to the queue. */
@@ -165,9 +170,15 @@ export class Dispatcher {
     const connected = await this.#processor.inbox.connect();
     if (this.#stop.aborted) this.#keep(share, 0);
     else if (share.length === 0 && this.#sharesDue > 0) this.#take(share);
-    if (share.length > 0) return this.#processor.processNext(share, connected);
-    connected.releaseUnused();
-    return [];
+    if (share.length === 0) {
+      connected.releaseUnused();
+      return [];
+    }
+    const start = now();
+    const outcomes = await this.#processor.processNext(share, connected);
+    const speed = outcomes.filter((it) => it === "processed").length / Math.max(now() - start, 1); // tests freeze clocks
+    this.#fitting = Math.floor((speed * (this.#settings.timeoutMs ?? 0)) / 2);
+    return outcomes;
   }
 
   #take(share: Job[]): void {

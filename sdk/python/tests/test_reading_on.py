@@ -4,6 +4,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import closing
 from contextvars import ContextVar
+from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
 
@@ -272,6 +273,21 @@ def test_a_list_that_meets_a_lock_is_tried_only_twice(topic: Topic, caplog: LogC
         other.cursor().execute(take, [topic.name])
         topic.consume_while(stack, stack.bulk_consumer("billing", handle, concurrency=2), scene)
     assert caplog.text.count("is rolled back after 55P03") == 2
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_the_lists_of_a_backlog_grow_only_to_half_of_the_timeout(name: str, topic: Topic) -> None:
+    """By the test's clock, the handler finishes four messages a second."""
+
+    async def handle(db: Any, given: list[Message]) -> None:
+        lengths.append(len(given))
+
+    lengths: list[int] = []
+    send(topic, " ".join(f"a{it}" for it in range(500)))
+    with started(name, size=6) as stack, patch("time.perf_counter", lambda: sum(lengths) / 4):
+        consumer = stack.bulk_consumer("billing", handle, concurrency=5, timeout=timedelta(seconds=75))
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: sum(lengths) >= 500))
+    assert (lengths, topic.committed()) == ([100, 150, 150, 100], 500)
 
 
 @mark.parametrize("name", BOTH_STYLES)

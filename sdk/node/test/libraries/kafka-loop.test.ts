@@ -114,6 +114,16 @@ test("a failed list is searched in order, while a slow list holds back no later 
   await service.until(() => broker.committed[0] === 42);
 });
 
+test("the lists of a backlog grow only to half of the timeout", async (t) => {
+  const [broker, lengths] = [await Broker.start(t), [] as number[]];
+  t.mock.method(performance, "now", () => 32 * lengths.reduce((sum, it) => sum + it, 0)); // each message takes 32 ms
+  const handle = bulk(async (_, messages) => lengths.push(messages.length));
+  broker.send(0, many(500, { key: "hot" }));
+  const service = new Service(t, billing(handle, { concurrency: 5, timeoutMs: 9600 }), broker.options);
+  await service.until(() => broker.committed[0] === 500);
+  assert.deepEqual(lengths, [100, 150, 150, 100]);
+});
+
 test("each handler has the asynchronous context of consume(), whatever an earlier handler has entered", async (t) => {
   const [broker, tenant, seen] = [await Broker.start(t), new AsyncLocalStorage<string>(), [] as unknown[]];
   broker.send(0, records("a1 a2 b1 c1 d1 e1 f1 a3"));

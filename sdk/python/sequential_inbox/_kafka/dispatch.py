@@ -101,6 +101,7 @@ class Dispatcher(Generic[R]):
         # A heap. A share gets the first free thread, because Django opens a connection for each thread that is used.
         self.free_slots = list(range(len(starts)))
         self.semaphore, self.most_tasks = consumer._semaphore(), 1
+        self.fitting = 0  # how many messages a bulk handler would finish in half its timeout, at its last speed
         self.is_failing = False  # whether a task has met an error, and no message has finished since
         self.taken_at = self.finished_at = self.warned_at = -math.inf
 
@@ -178,7 +179,10 @@ class Dispatcher(Generic[R]):
         """Spreads the unfinished messages over the tasks, but does not make a list shorter than its default for that."""
         consumer, size = self.consumer, self.consumer._reader_size
         per_task = max(math.ceil(self.queue.unfinished / self.most_tasks), DEFAULT_LIST_SIZE if consumer._is_bulk() else 1)
-        entries = self.queue.take(share_size(consumer, size, per_task), size.messages())
+        most = size.messages()
+        if consumer._is_bulk() and consumer.timeout:  # a list that outlasts it runs twice
+            most = min(most, max(self.fitting, BULK_MESSAGES_PER_TASK, math.ceil(most / self.most_tasks)))
+        entries = self.queue.take(share_size(consumer, size, per_task), most)
         batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
         self.shares.add(share := Share(entries, batches, self.style.event(), heappop(self.free_slots)))
         self.keep(share, len(batches.next_group()) or 1)
@@ -217,8 +221,12 @@ class Dispatcher(Generic[R]):
                 with caller.new_permit() as permit:
                     if not await caller.acquire(permit, share.wake, lambda: not self.loop.is_stopping()):
                         return
-                    finished = await caller.run(permit, batches.step())
-                await self.finish(share, [outcome for _, outcome in finished])
+                    start = time.perf_counter()
+                    outcomes = [it for _, it in await caller.run(permit, batches.step())]
+                if consumer.timeout:
+                    speed = outcomes.count("processed") / max(time.perf_counter() - start, 0.001)  # tests freeze clocks
+                    self.fitting = int(speed * consumer.timeout.total_seconds() / 2)
+                await self.finish(share, outcomes)
                 if not (batches.exit or (consumer._is_bulk() and batches.is_searching())):
                     return
                 self.after_change()
