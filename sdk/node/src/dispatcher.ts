@@ -53,6 +53,8 @@ export class Dispatcher {
   readonly #changed = new Bell();
   readonly #hasRoom = new Bell();
   #tasks = 0;
+  /** How many tasks are in a transaction. */
+  #transactions = 0;
   /**
    * How many tasks are on their way to a share that is due, so that no others start for it. This never exceeds the shares
    * that are due: a task that is still logging in after its share is gone must not hold up the next share.
@@ -175,7 +177,8 @@ export class Dispatcher {
       return [];
     }
     const start = now();
-    const outcomes = await this.#processor.processNext(share, connected);
+    this.#transactions++;
+    const outcomes = await this.#processor.processNext(share, connected).finally(() => this.#transactions--);
     const speed = outcomes.filter((it) => it === "processed").length / Math.max(now() - start, 1); // tests freeze clocks
     this.#fitting = Math.floor((speed * (this.#settings.timeoutMs ?? 0)) / 2);
     return outcomes;
@@ -231,11 +234,12 @@ export class Dispatcher {
     await pause(REPEAT_MS, this.#stop);
   }
 
-  /** The task has got no permit or no connection. That is worth a warning only if the other tasks finish nothing either. */
+  /** The task has got no permit or no connection. That is no outage if other tasks finish messages, or are in a transaction. */
   async #pauseAfterRefusal(error: unknown): Promise<void> {
     const refusedAt = now();
     await pause(REPEAT_MS, this.#stop);
-    if (!this.#stop.aborted && this.#queue.readyCount > 0 && this.#finishedAt < refusedAt) this.#warnOnceASecond(error);
+    const othersWork = this.#finishedAt >= refusedAt || this.#transactions > 0;
+    if (!this.#stop.aborted && this.#queue.readyCount > 0 && !othersWork) this.#warnOnceASecond(error);
   }
 
   #warnOnceASecond(error: unknown): void {

@@ -1,8 +1,9 @@
 """The interface that each driver or ORM implements, and the code that runs a transaction safely through it."""
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import ContextVar
 from typing import Any, ClassVar
 
 from ._deadline import Deadline
@@ -24,6 +25,9 @@ FOREIGN = (
 )
 NOT_COMMITTED = "the transaction was not committed: a handler or hook may have left a savepoint open, or closed the connection"
 HAS_WRITTEN = "SELECT pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL"
+
+# Is called when a transaction of the current thread or task has got its connection, and has begun.
+on_begin: ContextVar[Callable[[], None] | None] = ContextVar("sequential_inbox on_begin", default=None)
 
 
 class Transaction(ABC):
@@ -138,6 +142,8 @@ class Transactions(Policy[Handler], ABC):
         try:
             async with self._begin(deadline, isolation) as transaction:
                 try:
+                    if notify := on_begin.get():
+                        notify()
                     yield transaction
                     if not transaction.is_intact():  # psycopg and Django would skip the COMMIT in silence
                         raise ConnectionError(NOT_COMMITTED)

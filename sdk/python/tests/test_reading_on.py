@@ -1,6 +1,7 @@
 """kafka.consume() with `concurrency` reads on while earlier messages run (K1). An id's first letter is its Kafka key."""
 
 import logging
+import threading
 from collections.abc import Iterator
 from contextlib import closing
 from contextvars import ContextVar
@@ -198,6 +199,32 @@ def test_an_outage_is_repeated_in_order_and_stores_nothing(name: str, topic: Top
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 6))
     assert (booked("a"), booked("b"), topic.committed()) == (["a1", "a2", "a3"], ["b1", "b2"], 6)
     assert value("SELECT count(*) FROM inbox.sequenced_message") == 0
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_refusal_beside_a_slow_handler_is_no_outage(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
+    def checkout(*_: object) -> None:
+        if full.is_set():
+            refusals.append(None)
+            raise ConnectionRefusedError
+
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "a1":
+            full.set()
+            send(topic, "b1")
+            await stack.until(lambda: len(refusals) >= 10)
+            full.clear()
+            await stack.until(ledger)
+        await stack.book(db, message)
+
+    full = threading.Event()
+    refusals: list[None] = []
+    send(topic, "a1")
+    with started(name, size=4) as stack:
+        event.listen(getattr(stack.source, "sync_engine", stack.source), "checkout", checkout)
+        consumer = stack.consumer("billing", handle, concurrency=2)
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2))
+    assert ledger() == ["b1", "a1"] and "will be repeated" not in caplog.text
 
 
 @mark.parametrize("name", BOTH_STYLES)

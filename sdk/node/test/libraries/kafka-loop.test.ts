@@ -222,6 +222,22 @@ test("a task that is stuck in its login holds up neither a message nor the stop"
   await service.stop();
 });
 
+test("a refused connection beside a slow handler is no outage", async (t) => {
+  const [broker, own, holding, logger] = [await Broker.start(t), ownPool(t, 10), new Holding(t), memoryLogger()];
+  const consumer = new Consumer(own, "billing", holding.handle, { concurrency: 2, logger });
+  t.mock.method(consumer, "work", async () => {}); // so that only tasks connect
+  broker.send(0, records("a1!"));
+  const service = new Service(t, consumer, broker.options);
+  await service.until(() => holding.started.length > 0);
+  const { mock } = t.mock.method(own, "connect");
+  mock.mockImplementationOnce(() => Promise.reject(new Error("sorry, too many clients already")));
+  broker.send(0, records("b1"));
+  await booked(service, 1);
+  assert.deepEqual([mock.callCount(), logger.lines], [2, []]);
+  holding.release();
+  await service.until(() => broker.committed[0] === 2);
+});
+
 const outages: Record<string, (t: TestContext, own: pg.Pool) => Promise<() => unknown>> = {
   async "refuses connections"(t, own) {
     const { mock } = t.mock.method(own, "connect", () => Promise.reject(new Error("connect ECONNREFUSED")));

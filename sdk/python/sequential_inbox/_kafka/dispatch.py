@@ -29,6 +29,7 @@ from .._permits import Caller
 from .._policy import DEFAULT_LIST_SIZE
 from .._processor import Job
 from .._styles import Event, Start, Task
+from .._transaction import on_begin
 from .._workers import TICK_SECONDS
 from .queue import Arrival, Entry, Limits, Queue
 
@@ -69,6 +70,10 @@ class Share:
     batches: Batches  # runs them
     wake: Event  # ends its task's wait for a permit
     slot: int  # the index of the thread that runs its task
+    is_in_transaction: bool = False  # not yet while it waits for a connection; and until its messages count as finished
+
+    def note_begin(self) -> None:
+        self.is_in_transaction = True
 
 
 def can_read_on(consumer: AnyStyle[Any]) -> bool:
@@ -216,6 +221,7 @@ class Dispatcher(Generic[R]):
         """
         consumer, batches = self.consumer, share.batches
         caller = Caller(self.semaphore, consumer, self.style, may_skip=False)
+        on_begin.set(share.note_begin)  # each task has a context of its own
         try:
             while batches.todo:
                 with caller.new_permit() as permit:
@@ -227,10 +233,12 @@ class Dispatcher(Generic[R]):
                     speed = outcomes.count("processed") / max(time.perf_counter() - start, 0.001)  # tests freeze clocks
                     self.fitting = int(speed * consumer.timeout.total_seconds() / 2)
                 await self.finish(share, outcomes)
+                share.is_in_transaction = False
                 if not (batches.exit or (consumer._is_bulk() and batches.is_searching())):
                     return
                 self.after_change()
         finally:
+            share.is_in_transaction = False
             if batches.exit:
                 raise batches.exit
 
@@ -267,14 +275,16 @@ class Dispatcher(Generic[R]):
         await self.pause()
 
     async def pause_after_refusal(self, share: Share, error: Exception) -> None:
-        """The task has got no connection. That is an outage only if the other tasks do not finish anything either."""
+        """The task has got no connection. That is no outage if other tasks finish messages, or are in a transaction."""
         with self.lock:
             refused_at = time.monotonic()
-            self.is_failing |= self.finished_at < refused_at - REPEAT_SECONDS
             self.keep(share, 0)
         await self.pause()
-        if self.finished_at < refused_at and not self.loop.is_stopping():
-            self.warn_once_a_second(error)
+        with self.lock:
+            if self.finished_at >= refused_at or any(it.is_in_transaction for it in self.shares) or self.loop.is_stopping():
+                return
+            self.is_failing = True
+        self.warn_once_a_second(error)
 
     async def pause(self) -> None:
         self.after_change()
