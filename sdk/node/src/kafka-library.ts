@@ -39,6 +39,7 @@ export class Internals {
     const missing = needed.flatMap(([owner, members]) => members.filter((it) => !(it in Object(owner))));
     if (missing.length > 0) throw unfit(library, `lacks ${missing.join(", ")}`);
     this.#kafka = kafka;
+    mergeAssignments(kafka);
   }
 
   get isMember(): boolean {
@@ -92,6 +93,22 @@ export class Internals {
       for (const [key, offset] of stream.offsetsToFetch) if (!starts.has(key)) starts.set(key, offset);
     });
   }
+}
+
+/**
+ * Keeps one entry for each topic in the member's assignment. If librdkafka leads a cooperative group, it can list a topic
+ * twice, and the client's stream would read only the partitions of the first entry.
+ */
+function mergeAssignments(kafka: Kafka.Consumer): void {
+  let merged = kafka.assignments;
+  Object.defineProperty(kafka, "assignments", {
+    get: () => merged,
+    set: (assignments: typeof merged) => {
+      const byTopic = new Map<string, number[]>();
+      for (const { topic, partitions } of assignments ?? []) byTopic.set(topic, [...(byTopic.get(topic) ?? []), ...partitions]);
+      merged = assignments && Array.from(byTopic, ([topic, partitions]) => ({ topic, partitions }));
+    },
+  });
 }
 
 /** The client's name for a partition. */

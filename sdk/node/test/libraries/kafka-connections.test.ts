@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import type { LookupFunction, Socket } from "node:net";
 import { test, type TestContext } from "node:test";
+import { consumerFetchesChannel, type Consumer } from "@platformatic/kafka";
 import type { KafkaOptions } from "sequential-inbox/kafka";
 import { billing, book, ledger, memoryLogger } from "../support.js";
-import { Broker, listen, optionsFor } from "./broker.js";
+import { Broker, listen, optionsFor, TOPIC } from "./broker.js";
 import { Service } from "./service.js";
 
 const closeAtFirstRequest = (socket: Socket): unknown => socket.once("data", () => socket.end());
@@ -72,4 +73,21 @@ test("a member reads a partition that it has got while the leader was dead", asy
   broker.partitions[1].hasDeadLeader = false;
   await service.until(() => broker.committed[1] === 1);
   assert.deepEqual(await ledger(), ["m"]);
+});
+
+// Our broker does not speak the classic protocol, so the test sets the assignment as the client does after a rebalance.
+test("a member reads all its partitions if the group's leader lists their topic twice", async (t) => {
+  const broker = await Broker.start(t);
+  let client: Consumer | undefined;
+  const noteClient = (event: unknown): void => void (client = Object(event).client);
+  consumerFetchesChannel.start.subscribe(noteClient);
+  t.after(() => consumerFetchesChannel.start.unsubscribe(noteClient));
+  const service = new Service(t, billing(book), broker.options);
+  await service.until(() => client !== undefined);
+  client!.assignments = [0, 1].map((it) => ({ topic: TOPIC, partitions: [it] }));
+  broker.send(0, [{ id: "a" }]);
+  await service.until(() => broker.committed[0] === 1);
+  broker.send(1, [{ id: "b" }]);
+  await service.until(() => broker.committed[1] === 1);
+  assert.deepEqual(await ledger(), ["a", "b"]);
 });
