@@ -71,6 +71,8 @@ struct State<R> {
     coming: usize,
     /// Whether a transaction has raised an error, and no message has finished since.
     is_failing: bool,
+    /// How many messages a bulk handler would finish in half its `timeout`, at its last speed.
+    fitting: usize,
     taken_at: Instant,
     finished_at: Instant,
     next_warning_at: Instant,
@@ -92,6 +94,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
                 tasks: 0,
                 coming: 0,
                 is_failing: false,
+                fitting: 0,
                 taken_at: now,
                 finished_at: now,
                 next_warning_at: now,
@@ -201,12 +204,19 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             .queue
             .count_unfinished()
             .div_ceil(most_tasks(consumer));
+        let mut most = usize::MAX;
         if consumer.policy.is_bulk {
             per_task = per_task.max(DEFAULT_LIST);
+            // A list that outlasts the timeout runs twice. So lists start as long as those of `process_batch`, and grow
+            // only as far as the handler's speed allows.
+            if consumer.policy.timeout.is_some() {
+                let shortest = consumer.policy.batch_size.div_ceil(most_tasks(consumer));
+                most = state.fitting.max(shortest).max(MESSAGES_PER_TASK);
+            }
         }
         Size {
             enough: share_size(consumer, per_task),
-            most: share_size(consumer, usize::MAX),
+            most: share_size(consumer, most),
         }
     }
 }

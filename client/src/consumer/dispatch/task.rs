@@ -4,7 +4,7 @@
 //! Whatever is not in that transaction goes back to the queue, so that it does not wait behind a slow message. Only the
 //! parts of a failed list stay with their task, because a later share would mix them with other messages.
 
-use std::{mem, panic::AssertUnwindSafe, pin::pin, sync::Arc};
+use std::{mem, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use tokio::time::{self, Instant};
@@ -84,13 +84,14 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
                 return Ok(());
             }
 
-            let mut has_begun = false;
+            let (start, mut has_begun) = (Instant::now(), false);
             let after_one_transaction = |_: &[Outcome]| mem::replace(&mut has_begun, true);
             let processing = processor.process_all(&mut share.jobs, after_one_transaction);
             let outcomes = processing
                 .await
                 .inspect_err(|error| permit.note(Some(error)))
                 .map_err(Interruption::Failed)?;
+            self.note_speed(&outcomes, start.elapsed());
             // A batch or a list also fails without an error in an outage.
             if !outcomes.is_empty() {
                 permit.note(None);
@@ -122,6 +123,14 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             state.coming = state.coming.saturating_sub(1).min(self.shares_due(state));
             true
         })
+    }
+
+    fn note_speed(&self, outcomes: &[Outcome], took: Duration) {
+        if let Some(timeout) = self.consumer.policy.timeout {
+            let processed = outcomes.iter().filter(|&&it| it == Outcome::Processed);
+            let fitting = processed.count() as f64 * timeout.div_duration_f64(took) / 2.0;
+            lock(&self.state).fitting = fitting as usize;
+        }
     }
 
     /// Finishes the first messages of the share. Returns whether the task has more to do.
@@ -174,12 +183,15 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
     }
 
-    /// A refusal is worth a warning only if the other tasks do not get the work done either.
+    /// A refusal is worth a warning only if no other task is at work, or has just finished a message.
     async fn pause_after_refusal(&self, share: &mut Share, error: &Error) {
         self.change(|state| state.keep(share, 0));
         let paused = self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
         let is_stuck = |state: &State<R>| {
-            state.queue.count_ready() > 0 && state.finished_at.elapsed() >= PAUSE
+            let queue = &state.queue;
+            queue.count_ready() > 0
+                && queue.count_taken() == 0
+                && state.finished_at.elapsed() >= PAUSE
         };
         if paused.is_some() && is_stuck(&lock(&self.state)) {
             self.warn_once_a_second(error);
