@@ -2,7 +2,7 @@ import type { Settings } from "./policy.js";
 import { Bell, now } from "./time.js";
 
 const CREDITS_PER_MESSAGE = 2;
-const WAIT_MS = 100;
+export const WAIT_MS = 100;
 const MAX_WAIT_MS = 1000;
 
 /**

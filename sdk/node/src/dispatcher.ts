@@ -37,6 +37,8 @@ export interface Host {
   readonly pool: Pool;
   readonly settings: Settings;
   newProcessor(): Processor;
+  /** Keeps the workers from seeming idle only because their last poll has skipped a context that a task had locked. */
+  askForFreshPoll(): void;
   /** Wakes the workers for the messages that were stored, and waits if they are behind (W31). */
   considerWorkers(outcomes: Outcome[]): Promise<void>;
 }
@@ -219,6 +221,7 @@ export class Dispatcher {
    */
   #yieldToWorkers(outcomes: Outcome[]): Promise<unknown> {
     if (!outcomes.includes("not_taken")) return this.#host.considerWorkers(outcomes);
+    this.#host.askForFreshPoll();
     this.#backpressure = this.#backpressure.then(() => this.#host.considerWorkers(outcomes));
     return unlessAborted(this.#stop, this.#backpressure);
   }

@@ -4,6 +4,7 @@
 // *suspect* is a message whose lease has expired, so it may have crashed its process.
 
 import type { Pool } from "pg";
+import { WAIT_MS as DRAINING_MS } from "./backpressure.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import { DEADLINE_MS } from "./deadlines.js";
 import { sqlstateOf } from "./errors.js";
@@ -65,6 +66,8 @@ export class Workers {
   /** How many of the running workers drain a backlog. The broker's loop slows down only for those (W31). */
   #draining = 0;
   #hadResult = false;
+  /** Whether no poll has begun since askForFreshPoll(). */
+  #mayHaveMissed = false;
   #finishedAt = -Infinity;
 
   constructor(processor: Processor, settings: Settings, concurrency: number, stop: AbortSignal, source: Source) {
@@ -83,7 +86,7 @@ export class Workers {
   }
 
   get isBusy(): boolean {
-    return this.#draining > 0 || this.#hadResult || this.#trickle.followsBacklog;
+    return this.#draining > 0 || this.#hadResult || this.#mayHaveMissed || this.#trickle.followsBacklog;
   }
 
   /**
@@ -109,6 +112,17 @@ export class Workers {
 
   wakeFromLongWait(): void {
     if (this.#waitMs > LONG_WAIT_MS) this.wake();
+  }
+
+  /**
+   * Lets workers that have just been draining count as busy until the end of their next poll (K1). A poll skips a
+   * context while a message is being stored in it, so an earlier one may have found nothing in a long backlog. A bulk
+   * handler's workers have their own answer to that, in trickle.ts.
+   */
+  askForFreshPoll(): void {
+    if (this.#settings.isBulk || now() - this.#finishedAt > DRAINING_MS) return;
+    if (!this.isBusy) this.wake();
+    this.#mayHaveMissed = true;
   }
 
   async run(): Promise<void> {
@@ -194,6 +208,8 @@ export class Workers {
     const { size } = this.#processor;
     await this.#leases.giveBackOwed();
     this.#trickle.beginPoll();
+    this.#hadResult ||= this.#mayHaveMissed; // busy until this poll has ended
+    this.#mayHaveMissed = false;
     const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
     // With several contexts, more may be due, so we poll again at once. With only one, no other was due, and an
     // immediate poll would be empty.

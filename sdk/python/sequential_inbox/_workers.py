@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ._backpressure import Backpressure
+from ._backpressure import SECONDS_EACH, Backpressure
 from ._batch_size import BatchSize
 from ._batches import Batches
 from ._bulk import lists_or_batches
@@ -65,6 +65,7 @@ class Workers:
         self.stopping = self.style.event()
         self.pause = 0.0  # the wait after the last poll
         self.had_result = True
+        self.may_have_missed = False  # whether no poll has begun since ask_for_fresh_poll()
         self.has_failed = False
         self.has_name = False
         self.has_leases = False  # true from just before a poll's COMMIT until the workers have its messages
@@ -81,7 +82,18 @@ class Workers:
 
     def is_busy(self) -> bool:
         """Returns whether there is a backlog, for which the broker's loop should slow down."""
-        return bool(self.draining) or self.trickle.follows_backlog or self.had_result
+        return bool(self.draining) or self.trickle.follows_backlog or self.may_have_missed or self.had_result
+
+    def ask_for_fresh_poll(self) -> None:
+        """Lets workers that have just been draining count as busy until the end of their next poll (K1).
+
+        A poll skips a context while a message is being stored in it, so an earlier one may have found nothing in a long
+        backlog. A bulk handler's workers have their own answer to that, in _trickle.py.
+        """
+        if not self.consumer._is_bulk() and time.monotonic() < self.backpressure.finished_at + SECONDS_EACH:
+            was_busy, self.may_have_missed = self.is_busy(), True
+            if not was_busy:
+                self.wake.set()
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
@@ -190,6 +202,8 @@ class Workers:
         """Polls once, and starts a worker for each share of the result."""
         idle = len(self.permits)
         self.trickle.begin_poll()
+        if self.may_have_missed:
+            self.had_result, self.may_have_missed = True, False  # busy until this poll has ended
         try:
             due = await self.poll(idle)
             if due and due[0].message.alone and not gate.close():

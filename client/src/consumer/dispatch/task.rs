@@ -126,7 +126,8 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
     }
 
     fn note_speed(&self, outcomes: &[Outcome], took: Duration) {
-        if let Some(timeout) = self.consumer.policy.timeout {
+        let policy = &self.consumer.policy;
+        if let Some(timeout) = policy.timeout.filter(|_| policy.is_bulk) {
             let processed = outcomes.iter().filter(|&&it| it == Outcome::Processed);
             let fitting = processed.count() as f64 * timeout.div_duration_f64(took) / 2.0;
             lock(&self.state).fitting = fitting as usize;
@@ -162,7 +163,10 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         let mut waiting = pin!(async {
             let _only_one = match not_taken {
                 0 => None,
-                _ => Some(self.backpressure.lock().await),
+                _ => {
+                    activities.ask_for_fresh_poll(policy);
+                    Some(self.backpressure.lock().await)
+                }
             };
             activities.after_delivery(policy, not_taken).await;
         });

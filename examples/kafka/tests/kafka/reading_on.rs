@@ -2,6 +2,7 @@
 //! one partition, and only their contexts differ.
 
 use std::{
+    sync::PoisonError,
     thread,
     time::{Duration, Instant},
 };
@@ -11,7 +12,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::{
-    CLUSTER,
+    CLUSTER, SERVERS,
     edits::{effects, wait_for_effects},
     faults,
     instance::{Example, Language},
@@ -160,7 +161,7 @@ fn a_rebalance_neither_stalls_nor_repeats_a_handler(world: &mut World) {
     assert!(world.instances.remove(1).stop().success());
 }
 
-/// Each of the four tasks may meet the outage once, and logs its message. After that, the loop tries once a second.
+/// Each of the four tasks may meet the outage once. After that, the loop tries once a second. Only Rust logs each try.
 fn an_outage_has_one_warning_a_second(world: &mut World) {
     const WARNING: &str = "will be repeated";
     let (start, before) = (Instant::now(), world.instances[0].log());
@@ -169,10 +170,9 @@ fn an_outage_has_one_warning_a_second(world: &mut World) {
     world.wait_for_log(WARNING, before.matches(WARNING).count() + 4);
     let log = world.instances[0].log();
     let seconds = start.elapsed().as_secs() as usize;
-    let failures = log[before.len()..]
-        .lines()
-        .filter(|it| it.contains("outage") && it.contains("-0"));
-    assert!(seconds >= 2 && failures.count() <= 4 + seconds + 1);
+    assert!(seconds >= 2, "four warnings in {seconds} s");
+    let tries = log[before.len()..].matches("failure not recorded").count();
+    assert!(tries <= 4 + seconds + 1, "{tries} tries in {seconds} s");
     faults::set_read_only(world, false);
     world.settle();
     wait_for_others(world, "outage", 20);
@@ -254,4 +254,68 @@ fn reading_stops_at_the_bound(world: &mut World, language: Language) {
     thread::sleep(Duration::from_secs(1));
     assert_eq!(effects(world, "beyond0"), 0);
     world.instances.clear();
+}
+
+/// The loop waits only for workers that finish a message every 100 ms.
+mod needs_cpu {
+    use super::*;
+
+    const NOTE_STORED: &str = "
+        CREATE TABLE public.ever_stored (id text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO public.ever_stored VALUES (NEW.idempotence_id); RETURN NULL; END';
+        CREATE TRIGGER note AFTER INSERT ON inbox.sequenced_message FOR EACH ROW EXECUTE FUNCTION note()";
+
+    #[test]
+    fn rust() {
+        the_workers_win_against_the_loop(Language::Rust);
+    }
+
+    #[test]
+    fn python() {
+        the_workers_win_against_the_loop(Language::Python);
+    }
+
+    #[test]
+    fn node() {
+        the_workers_win_against_the_loop(Language::Node);
+    }
+
+    /// A pause leaves 100 stored messages of one key, and the broker has 1,000 more. The workers finish two for each that
+    /// the loop stores, so about 200 are stored in all.
+    fn the_workers_win_against_the_loop(language: Language) {
+        let _alone = SERVERS.write().unwrap_or_else(PoisonError::into_inner);
+        let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Edited(language), 1);
+        world.execute(TRIGGER);
+        world.execute(NOTE_STORED);
+        world.execute("SELECT inbox.inbox_pause('orders')");
+        send_slow(world, "busy", 99);
+        let stored = "SELECT count(*) FROM inbox.inbox_messages";
+        world.wait("the stored messages", |world| {
+            (world.value::<i64>(stored) == 100).then_some(())
+        });
+
+        // The lock lets the workers and the loop begin at the same moment.
+        let holder = lock(world);
+        world.execute("SELECT inbox.inbox_resume('orders')");
+        world.wait_until_blocked_by(&holder);
+        for number in 100..1100 {
+            send_one(world, &format!("busy-{number}"), "busy", 1);
+        }
+        world.topic.flush();
+        let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
+        world.wait("the loop to wait for the worker", |world| {
+            (world.value::<i64>(waiting) == 2).then_some(())
+        });
+        drop(holder);
+
+        world.settle_unaided();
+        assert_eq!(effects(world, "busy"), 1100);
+        expect_order(world);
+        let ever_stored: i64 = world.value("SELECT count(*) FROM ever_stored");
+        assert!(
+            (100..700).contains(&ever_stored),
+            "{ever_stored} messages were stored"
+        );
+    }
 }

@@ -14,7 +14,6 @@ import math
 import threading
 import time
 from collections.abc import Sequence
-from contextlib import nullcontext
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -250,9 +249,13 @@ class Dispatcher(Generic[R]):
         """
         if not outcomes:
             return
-        if outcomes.count("processed") < len(outcomes):
-            async with self.backpressure if "not_taken" in outcomes else nullcontext():
+        if "not_taken" in outcomes:
+            for workers in self.consumer._works.copy():
+                workers.ask_for_fresh_poll()
+            async with self.backpressure:
                 await self.consumer._tell_workers(outcomes)
+        else:
+            await self.consumer._tell_workers(outcomes)
         with self.lock:
             for it in share.entries[: len(outcomes)]:
                 self.queue.finish(it)
