@@ -68,7 +68,7 @@ pub(super) async fn sweep<D: Driver>(
         let results =
             batch::process(run, &Vec::from_iter(share.jobs.iter().map(Job::delivery))).await;
         drop(share.suspect);
-        activity.inspect(|it| it.finished(share.jobs.len()));
+        activity.inspect(|it| it.finished(&share.jobs));
 
         let (mut unfinished, mut first_error) = (Vec::new(), None);
         for (mut job, result) in share.jobs.into_iter().zip(results) {

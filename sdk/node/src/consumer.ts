@@ -49,7 +49,7 @@ export class Consumer {
       stalled: consumer.#stalled,
       overridesProcessBatch: consumer.processBatch !== ownProcessBatch,
       newProcessor: () => consumer.#newProcessor(MIN_BATCH),
-      askForFreshPoll: () => consumer.#workers.forEach((it) => it.askForFreshPoll()),
+      askForFreshPoll: (jobs) => consumer.#workers.forEach((it) => it.askForFreshPoll(jobs)),
       considerWorkers: (outcomes) => consumer.#considerWorkers(outcomes),
       cancelCalls: () => consumer.#cancelCalls(),
     });

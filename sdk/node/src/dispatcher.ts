@@ -37,8 +37,8 @@ export interface Host {
   readonly pool: Pool;
   readonly settings: Settings;
   newProcessor(): Processor;
-  /** Keeps the workers from seeming idle only because their last poll has skipped a context that a task had locked. */
-  askForFreshPoll(): void;
+  /** Keeps the workers from seeming idle only because their last poll has skipped the context of one of these jobs. */
+  askForFreshPoll(jobs: Job[]): void;
   /** Wakes the workers for the messages that were stored, and waits if they are behind (W31). */
   considerWorkers(outcomes: Outcome[]): Promise<void>;
 }
@@ -156,7 +156,7 @@ export class Dispatcher {
       for (let goesOn = true; goesOn; ) {
         const outcomes = await caller.run(() => caller.note(this.#transact(share)), this.#stop);
         if (share.length === 0) break;
-        await this.#yieldToWorkers(outcomes);
+        await this.#yieldToWorkers(share, outcomes);
         goesOn = this.#finish(share, outcomes.length);
       }
     } catch (error) {
@@ -219,9 +219,9 @@ export class Dispatcher {
    * messages of those keys wait, and others go on. Tasks wait one after the other: each wait has a time limit, so waits
    * side by side could let the loop store faster than the workers drain.
    */
-  #yieldToWorkers(outcomes: Outcome[]): Promise<unknown> {
+  #yieldToWorkers(share: Job[], outcomes: Outcome[]): Promise<unknown> {
     if (!outcomes.includes("not_taken")) return this.#host.considerWorkers(outcomes);
-    this.#host.askForFreshPoll();
+    this.#host.askForFreshPoll(share);
     this.#backpressure = this.#backpressure.then(() => this.#host.considerWorkers(outcomes));
     return unlessAborted(this.#stop, this.#backpressure);
   }

@@ -69,6 +69,8 @@ export class Workers {
   /** Whether no poll has begun since askForFreshPoll(). */
   #mayHaveMissed = false;
   #finishedAt = -Infinity;
+  /** The context of the message that was finished last. */
+  #lastContext: string | null = null;
 
   constructor(processor: Processor, settings: Settings, concurrency: number, stop: AbortSignal, source: Source) {
     this.#processor = processor;
@@ -115,12 +117,13 @@ export class Workers {
   }
 
   /**
-   * Lets workers that have just been draining count as busy until the end of their next poll (K1). A poll skips a
-   * context while a message is being stored in it, so an earlier one may have found nothing in a long backlog. A bulk
-   * handler's workers have their own answer to that, in trickle.ts.
+   * If the workers have just finished a message in the context of one of these jobs, they count as busy until the end of
+   * their next poll (K1). A poll skips a context while a message is being stored in it, so an earlier one may have found
+   * nothing in a long backlog. A bulk handler's workers have their own answer to that, in trickle.ts.
    */
-  askForFreshPoll(): void {
+  askForFreshPoll(jobs: Job[]): void {
     if (this.#settings.isBulk || now() - this.#finishedAt > DRAINING_MS) return;
+    if (this.#lastContext === null || !contextsOf(jobs).includes(this.#lastContext)) return;
     if (!this.isBusy) this.wake();
     this.#mayHaveMissed = true;
   }
@@ -306,7 +309,7 @@ export class Workers {
   async #workOnNext(jobs: Job[]): Promise<Job[]> {
     const outcomes = await this.#source.processNext(jobs);
     const [finished, left] = [jobs.slice(0, outcomes.length), jobs.slice(outcomes.length)];
-    if (finished.length > 0) this.#finishedAt = now();
+    if (finished.length > 0) [this.#finishedAt, this.#lastContext] = [now(), finished.at(-1)?.message.context ?? null];
     this.#source.report(finished.length);
     const stops = new Map<unknown, Outcome | undefined>();
     for (const [index, job] of finished.entries()) if (outcomes[index] !== "processed") stops.set(runOf(job), outcomes[index]);

@@ -66,6 +66,7 @@ class Workers:
         self.pause = 0.0  # the wait after the last poll
         self.had_result = True
         self.may_have_missed = False  # whether no poll has begun since ask_for_fresh_poll()
+        self.last_context: str | None = None  # of the message that was finished last
         self.has_failed = False
         self.has_name = False
         self.has_leases = False  # true from just before a poll's COMMIT until the workers have its messages
@@ -84,13 +85,14 @@ class Workers:
         """Returns whether there is a backlog, for which the broker's loop should slow down."""
         return bool(self.draining) or self.trickle.follows_backlog or self.may_have_missed or self.had_result
 
-    def ask_for_fresh_poll(self) -> None:
-        """Lets workers that have just been draining count as busy until the end of their next poll (K1).
+    def ask_for_fresh_poll(self, contexts: list[str | None]) -> None:
+        """If the workers have just finished a message of one of these contexts, they count as busy until their next poll ends.
 
         A poll skips a context while a message is being stored in it, so an earlier one may have found nothing in a long
-        backlog. A bulk handler's workers have their own answer to that, in _trickle.py.
+        backlog (K1). A bulk handler's workers have their own answer to that, in _trickle.py.
         """
-        if not self.consumer._is_bulk() and time.monotonic() < self.backpressure.finished_at + SECONDS_EACH:
+        has_context = self.last_context is not None and self.last_context in contexts
+        if has_context and not self.consumer._is_bulk() and time.monotonic() < self.backpressure.finished_at + SECONDS_EACH:
             was_busy, self.may_have_missed = self.is_busy(), True
             if not was_busy:
                 self.wake.set()
@@ -337,8 +339,9 @@ class Workers:
             return
         for job, _ in finished:
             self.leases.forget(job)
-        self.backpressure.earn(len(finished))
         last, outcome = finished[-1]
+        self.last_context = last.message.context
+        self.backpressure.earn(len(finished))
         if outcome != "processed":
             rest = pop_run(share.todo, last)[1:]
             # The rest of the run cannot go on. A recorded failure has already ended the leases of its context. In all other

@@ -102,7 +102,8 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             }
             drop(permit);
 
-            self.yield_to_workers(&outcomes, &mut processor.slot).await;
+            self.yield_to_workers(&share.jobs, &outcomes, &mut processor.slot)
+                .await;
             if !self.finish(share, outcomes.len()) {
                 return Ok(());
             }
@@ -154,7 +155,12 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
 
     /// Lets busy workers catch up with the messages that were stored (W31). The task keeps their keys meanwhile, so the
     /// next messages of those keys wait, and others go on.
-    async fn yield_to_workers<D, G>(&self, outcomes: &[Outcome], slot: &mut Slot<'_, D, G>) {
+    async fn yield_to_workers<D, G>(
+        &self,
+        jobs: &[Job<'_>],
+        outcomes: &[Outcome],
+        slot: &mut Slot<'_, D, G>,
+    ) {
         let not_taken = outcomes
             .iter()
             .filter(|&&it| it == Outcome::NotTaken)
@@ -164,7 +170,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             let _only_one = match not_taken {
                 0 => None,
                 _ => {
-                    activities.ask_for_fresh_poll(policy);
+                    activities.ask_for_fresh_poll(policy, jobs);
                     Some(self.backpressure.lock().await)
                 }
             };

@@ -250,8 +250,9 @@ class Dispatcher(Generic[R]):
         if not outcomes:
             return
         if "not_taken" in outcomes:
+            contexts = [it.message.job.message.context for it in share.entries]
             for workers in self.consumer._works.copy():
-                workers.ask_for_fresh_poll()
+                workers.ask_for_fresh_poll(contexts)
             async with self.backpressure:
                 await self.consumer._tell_workers(outcomes)
         else:
