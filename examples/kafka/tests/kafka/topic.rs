@@ -157,6 +157,11 @@ impl Topic {
         self.compress_with("none"); // a new producer cannot have the old number
     }
 
+    /// Returns whether an ACL keeps clients from the topic.
+    pub fn is_refused(&self) -> bool {
+        self.end_of(0).is_err()
+    }
+
     /// After an ACL was removed, waits until the broker knows that, and replaces the producer, which may not.
     pub fn wait_until_allowed(&mut self) {
         wait_for("the end of the ACL", || self.end_of(0).ok());
@@ -242,6 +247,9 @@ impl Topic {
     }
 
     fn end_of(&self, partition: i32) -> KafkaResult<i64> {
+        // librdkafka remembers for minutes that a topic was refused or missing, and `fetch_watermarks` does not ask
+        // again. `fetch_metadata` always asks the broker, and replaces what is remembered.
+        self.observer.fetch_metadata(Some(&self.name), MOMENT)?;
         let watermarks = self
             .observer
             .fetch_watermarks(&self.name, partition, MOMENT);
