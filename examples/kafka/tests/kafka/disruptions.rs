@@ -46,6 +46,7 @@ fn node_keeps_its_subscription_between_two_streams() {
         (members.len() < 2 && !state.contains("Rebalance")).then_some(())
     });
     assert!(world.topic.all_members_subscribe());
+    // The test's own client now remembers the refusal, and `wait_until_allowed` must get past that.
     assert!(world.topic.is_refused());
 
     change_acls(world, "allow", &["TOPIC"]);
