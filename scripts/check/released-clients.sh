@@ -7,8 +7,8 @@
 . scripts/lib/on-server.sh
 need venv npm
 
-version=0.15.0
-commit=ccbedb1d5bd6d040b55e27c635a0fe51c67519a6
+version=0.16.0
+commit=bd1856af077aa13bccad5e9f92fe93ad50450f1a
 git cat-file -e "$commit" || fail "this check needs a clone with the history of $version"
 
 programs=tests/programs/upgrade
