@@ -12,7 +12,7 @@ from typing import Any
 
 from ._batch_size import BatchSize
 from ._batches import Batches, Single, arrays, within_payload_limit
-from ._errors import decision, sqlstate
+from ._errors import decision, is_conflict, sqlstate
 from ._message import Message, Outcome
 from ._processor import Job, Processor, Search, Stage, is_blameless
 from ._telemetry import Ending
@@ -73,6 +73,7 @@ class Lists(Batches):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error
+            group[0].has_conflicted = is_conflict(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
                 probe_outage(group)

@@ -1,7 +1,7 @@
 """Classifies errors. ORMs and task groups wrap them in others, so most functions here search the whole chain of causes."""
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from traceback import format_exception, format_exception_only, format_tb
 
 from ._message import Message, Permanent, Postpone
@@ -16,6 +16,7 @@ TRANSIENT = "40", "55P03", "57"  # conflicts, timeouts and cancels
 # The note that marks an error from getting a connection. The SQLSTATE cannot show that, because a refused login can have
 # the same one as a statement.
 NO_CONNECTION = "The pool or the server has given no connection."
+AT_RECORD = "at the record "  # begins the note of note_record()
 LOST_CLASSES = {f"{driver}.{name}" for driver in ("psycopg", "psycopg2") for name in ("OperationalError", "InterfaceError")}
 LOST_CLASSES.add("sqlalchemy.exc.TimeoutError")  # from its pool
 
@@ -88,6 +89,11 @@ def is_invalid(error: BaseException) -> bool:
     return (sqlstate(error) or "").startswith(("22", "42704"))
 
 
+def is_conflict(error: BaseException) -> bool:
+    """Returns whether the error is a serialization failure or a deadlock."""
+    return sqlstate(error) in ("40001", "40P01")
+
+
 def is_transient(error: BaseException) -> bool:
     """Returns whether inbox_take() was only interrupted, so that its message can be postponed (W10).
 
@@ -110,6 +116,17 @@ def is_lost(error: BaseException) -> bool:
 
 def got_no_connection(error: BaseException) -> bool:
     return any(NO_CONNECTION in getattr(it, "__notes__", ()) for it in causes(error))
+
+
+def note_record(error: BaseException, headers: Mapping[str, object] | None) -> None:
+    """Lets the Kafka loop's log name the record for which the inbox has raised, also through process_batch()."""
+    if (record := (headers or {}).get("kafka_record")) and not noted_record(error):
+        error.add_note(f"{AT_RECORD}{record}")
+
+
+def noted_record(error: BaseException) -> str:
+    """Returns the text that note_record() has added, or an empty one."""
+    return next((it for it in getattr(error, "__notes__", ()) if it.startswith(AT_RECORD)), "")
 
 
 def is_drivers_loss(error: BaseException) -> bool:

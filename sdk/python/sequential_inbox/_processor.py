@@ -15,11 +15,13 @@ from ._errors import (
     NoTest,
     decision,
     got_no_connection,
+    is_conflict,
     is_invalid,
     is_lost,
     is_refusal,
     is_transient,
     kind_and_stack,
+    note_record,
     sqlstate,
 )
 from ._handler import Cancelled, HandlerRunner
@@ -56,15 +58,17 @@ class Job:
     hints: int = 0  # how often its lists were split only at the message that an error has named
     search: Search | None = None  # the one that its last failed list has started
     has_met_outage: bool = False  # whether a list with this message has failed in an outage
+    has_conflicted: bool = False  # whether its last transaction has met a deadlock or a serialization failure
     has_other_tasks: bool = False  # whether other tasks can run it if its own task gets no connection
 
     def order_keys(self) -> list[tuple[str, str]]:
         """Messages that have one of these keys in common must run one after the other.
 
         The id also counts across contexts. Otherwise a race would decide which message is the duplicate, or the second
-        would find the handler of the first still running (W21).
+        would find the handler of the first still running (W21). Messages without an id have none in common.
         """
-        return [(name, it) for name, it in (("context", self.message.context), ("id", self.message.id)) if it is not None]
+        keys = ("context", self.message.context), ("id", self.message.id or None)
+        return [(name, it) for name, it in keys if it is not None]
 
     def forget_lists(self) -> None:
         """Removes what failed lists have noted, because the message's next list will have other messages."""
@@ -117,6 +121,7 @@ class Processor(HandlerRunner[Handler]):
             else:
                 span.fail(error)
                 span.end("error")
+            note_record(error, job.message.headers)
             raise
         span.end(outcome)
         return outcome
@@ -139,6 +144,7 @@ class Processor(HandlerRunner[Handler]):
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             span.fail(error)
+            job.has_conflicted = is_conflict(error)
             if is_blameless(error, stage, deadline):
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
             elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from random import Random
 
 from pytest import mark
-from sequential_inbox._kafka.queue import Arrival, Entry, Limits, Queue
+from sequential_inbox._kafka.queue import Arrival, Entry, Queue
 
-LIMITS = Limits(unfinished=30, bytes=400, unacknowledged=60)
 TASKS = 4
+ASIDE = TASKS  # stands for the task of a message that is set aside
 
 
 @dataclass
@@ -19,16 +19,16 @@ class Modelled:
 
 
 class World:
-    """A message is its own number, and a receipt is the number that follows its poll."""
+    """A message is its own number."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.contexts, self.ids = self.random.choice([1, 3, 100]), self.random.choice([10, 1000])
-        self.queue: Queue[int, int] = Queue(LIMITS)
+        self.queue: Queue[int] = Queue()
         self.unfinished: dict[int, Modelled] = {}
         self.shares: list[deque[Entry[int]]] = [deque() for _ in range(TASKS)]
-        self.receipts: list[int] = []  # of the polls that are not acknowledged
-        self.count = self.acknowledged = 0
+        self.aside: deque[int] = deque()
+        self.count = 0
 
     def may_run(self, number: int, task: int = -1) -> bool:
         """Returns whether all earlier messages with one of its keys are finished, or taken by this task."""
@@ -42,8 +42,7 @@ class World:
             self.unfinished[self.count] = it = Modelled(keys[: self.random.choice([0, 1, 2, 2, 2])], self.random.randrange(30))
             arrivals.append(Arrival(self.count, it.keys, it.bytes))
             self.count += 1
-        self.queue.add_poll(arrivals, self.count)
-        self.receipts.append(self.count)
+        self.queue.add(arrivals)
 
     def take(self, task: int) -> None:
         waiting = [number for number, it in self.unfinished.items() if it.task is None]
@@ -70,52 +69,63 @@ class World:
             self.queue.give_back(entry := self.shares[task].pop())
             self.unfinished[entry.message].task = None
 
-    def check_offsets_and_bounds(self) -> None:
-        oldest = min(self.unfinished, default=self.count)
-        expected = [it for it in self.receipts if it <= oldest]
-        assert self.queue.acknowledge() == expected, "offsets"
-        self.receipts, self.acknowledged = self.receipts[len(expected) :], max(expected, default=self.acknowledged)
-        unfinished = len(self.unfinished)
-        used = unfinished, sum(it.bytes for it in self.unfinished.values()), self.count - self.acknowledged - unfinished
-        assert self.queue.has_room() == all(it < limit for it, limit in zip(used, LIMITS, strict=True)), "bounds"
-        assert (self.queue.unfinished, self.queue.taken) == (unfinished, sum(map(len, self.shares)))
+    def set_aside(self, task: int) -> None:
+        self.give_back(task, 1)
+        self.queue.set_aside(entry := self.shares[task].pop())
+        self.unfinished[entry.message].task = ASIDE
+        self.aside.append(entry.message)
+
+    def bring_back(self) -> None:
+        assert self.queue.bring_back().message == self.aside[0]
+        self.unfinished[self.aside.popleft()].task = None
+
+    def check_counts(self) -> None:
+        queue, oldest = self.queue, self.queue.oldest(it[0] for it in self.shares if it)
+        assert (oldest and oldest.message) == min(self.unfinished, default=None)
+        assert (queue.unfinished, queue.taken) == (len(self.unfinished), sum(map(len, self.shares)))
+        assert queue.bytes == sum(it.bytes for it in self.unfinished.values())
 
     def step(self) -> None:
-        """Task 0 is slow, so that finished messages pile up behind its share."""
+        """Task 0 is slow, so that messages pile up behind its share."""
         task, action = self.random.randrange(TASKS), self.random.randrange(10)
-        if action < 2 and self.queue.has_room():
+        if action < 2 and len(self.unfinished) < 30:
             self.read()
+        elif action == 3 and self.aside:
+            self.bring_back()
         elif not self.shares[task]:
             self.take(task)
         elif task == 0 and self.random.randrange(50):
             return
         elif action == 2:
             self.give_back(task, self.random.randint(0, len(self.shares[task])))
+        elif action == 4:
+            self.set_aside(task)
         else:
             self.finish(task)
-        self.check_offsets_and_bounds()
+        self.check_counts()
 
     def drain(self) -> None:
         for task in range(TASKS):
             self.give_back(task, 0)
+        while self.aside:
+            self.bring_back()
         while self.queue.ready:
             self.take(0)
             while self.shares[0]:
                 self.finish(0)
-        self.check_offsets_and_bounds()
+        self.check_counts()
 
 
 @mark.parametrize("seed", range(20))
-def test_random_histories_keep_order_bounds_progress_and_offsets(seed: int) -> None:
+def test_random_histories_keep_order_and_progress(seed: int) -> None:
     world = World(seed)
     for _ in range(800):
         world.step()
     world.drain()
-    assert world.acknowledged == world.count
-    assert not (world.queue.newest or world.queue.polls or world.queue.bytes)
+    assert not (world.unfinished or world.queue.newest)
 
 
 def test_a_share_takes_whole_contexts_and_leaves_the_others() -> None:
-    queue: Queue[str, None] = Queue(LIMITS)
-    queue.add_poll([Arrival(it, [it], 0) for it in "abcabcabcddddddd"], None)
+    queue: Queue[str] = Queue()
+    queue.add([Arrival(it, [it], 0) for it in "abcabcabcddddddd"])
     assert ["".join(it.message for it in queue.take(2, 5)) for _ in range(5)] == ["aaa", "bbb", "ccc", "ddddd", ""]

@@ -13,7 +13,6 @@ import psycopg2
 from opentelemetry import trace
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent
-from sequential_inbox._kafka.queue import Limits
 from sequential_inbox.kafka import consume
 from sqlalchemy import event
 
@@ -165,7 +164,7 @@ def test_a_busy_key_keeps_its_batches_in_a_pool_of_two_with_a_full_queue(name: s
     with (
         started(name, size=2) as stack,
         patch("sequential_inbox._kafka.service.poll_size", return_value=10),
-        patch("sequential_inbox._kafka.dispatch.LIMITS", Limits(10, 2**20, 100)),
+        patch("sequential_inbox._kafka.bounds.MOST_UNFINISHED", 10),
     ):
         consumer = stack.consumer("billing", handle, concurrency=16, batch_size=10)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 30))
@@ -328,4 +327,4 @@ def test_an_exit_in_a_batch_is_recorded_and_ends_the_call(name: str, topic: Topi
     with started(name, size=4) as stack, raises(SystemExit):
         consumer = stack.consumer("billing", handle, concurrency=2, batch_size=10, backoff=NEVER)
         stack.run(consume(consumer, topic.config, [topic.name], stop=topic.stop))
-    assert (ledger(), stored(), topic.committed()) == (["a1", "a2"], ["a3"], 0)
+    assert (ledger(), stored(), topic.committed()) == (["a1", "a2"], ["a3"], 2)

@@ -8,10 +8,13 @@ from typing import Any, NamedTuple
 
 from .._message import Message
 from .identity import unidentified
-from .settings import addresses
+from .offsets import Offsets, Ticket
+from .settings import addresses, starts_at_end
 
 try:
     import confluent_kafka
+
+    from .group import Group
 except ModuleNotFoundError as missing:
     advice = "sequential_inbox.kafka needs confluent-kafka: install that, or this package with its extra [kafka]"
     raise ModuleNotFoundError(advice, name=missing.name) from missing
@@ -30,23 +33,16 @@ NO_BROKER = (
 log = logging.getLogger("sequential_inbox")
 
 
-class Offset(NamedTuple):
-    """Where a partition goes on after a record."""
-
-    topic: str
-    partition: int
-    next_offset: int
-    leader_epoch: int | None  # lets the partition's next owner notice a truncated log
-
-
 class Record(NamedTuple):
     message: Message
-    offset: Offset
+    ticket: Ticket
 
 
 class Client:
     def __init__(self, consumer: str, settings: dict[str, Any], topics: list[str]) -> None:
         self.consumer, self.settings, self.topics = consumer, settings, topics
+        self.offsets = Offsets()
+        self.group = Group(consumer, self.offsets, starts_at_end(settings))
         self.kafka: Any = None
         self.advised_at = -math.inf
 
@@ -54,7 +50,8 @@ class Client:
         own = self.settings.get("error_cb")
         callback = self.on_error if own is None or callable(own) else own  # confluent-kafka refuses any other value
         self.kafka = confluent_kafka.Consumer(self.settings | {"error_cb": callback})  # with OAuth, it waits for a token
-        self.kafka.subscribe(self.topics)
+        group = self.group
+        self.kafka.subscribe(self.topics, on_assign=group.on_assign, on_revoke=group.on_revoke, on_lost=group.on_lost)
 
     def on_error(self, error: Any) -> None:
         """A broker that misses TLS or a login just closes the connection, so librdkafka's own log cannot name the cause."""
@@ -66,8 +63,12 @@ class Client:
 
     async def poll(self, size: int) -> list[Record]:
         """Waits for one record, and adds those that have already arrived."""
-        first = self.kafka.poll(POLL_SECONDS)
-        events = [] if first is None else [first, *self.kafka.consume(size - 1, timeout=0)]
+        if (first := self.kafka.poll(POLL_SECONDS)) is None:
+            return []
+        records = self.records([first])  # it gets its ticket now, because the next call can serve a rebalance
+        return records + self.records(self.kafka.consume(size - 1, timeout=0)) if size > 1 else records
+
+    def records(self, events: list[Any]) -> list[Record]:
         for event, error in ((it, error) for it in events if (error := it.error()) is not None):
             if error.code() in FATAL:
                 failure = confluent_kafka.KafkaException(error)
@@ -75,29 +76,19 @@ class Client:
                     failure.add_note(f"in the partition {event.topic()}-{event.partition()}")
                 raise failure
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
-        return [Record(read(it), offset_after(it)) for it in events if it.error() is None]
+        records = [it for it in events if it.error() is None]
+        tickets = self.offsets.read(((it.topic(), it.partition()), it.offset(), it.leader_epoch()) for it in records)
+        return [Record(read(it), ticket) for it, ticket in zip(records, tickets, strict=True)]
 
-    async def store(self, offsets: list[Offset]) -> None:
-        """Auto-commit or close() then commits them. That is right even after a rebalance: all before them is finished."""
-        for topic, partition, offset, epoch in offsets:
-            position = confluent_kafka.TopicPartition(topic, partition, offset, leader_epoch=-1 if epoch is None else epoch)
-            try:
-                self.kafka.store_offsets(offsets=[position])
-            except confluent_kafka.KafkaException:
-                log.info("%s: a rebalance has taken a partition away, so its new owner gets duplicates", self.consumer)
+    async def store(self) -> None:
+        if self.kafka is not None:
+            self.group.store(self.kafka)
 
     async def close(self) -> None:
-        if self.kafka is not None:
-            self.kafka.close()
-
-
-def offset_after(record: Any) -> Offset:
-    return Offset(record.topic(), record.partition(), record.offset() + 1, record.leader_epoch())
-
-
-def last_offsets(records: list[Record]) -> list[Offset]:
-    """Returns one for each partition. That is all that must be kept of a poll until it is acknowledged."""
-    return list({it.offset[:2]: it.offset for it in records}.values())
+        await self.store()
+        kafka, self.kafka = self.kafka, None
+        if kafka is not None:
+            kafka.close()
 
 
 def read(record: Any) -> Message:

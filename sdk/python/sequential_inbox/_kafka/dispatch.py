@@ -1,6 +1,6 @@
 """Runs the messages of a broker's loop while the loop reads on, so that a slow one holds back only its own key (K1).
 
-The loop adds its polls to a queue. The dispatcher starts a task for each *share* that is due: one message, a batch, or a
+The loop adds its records to a queue. The dispatcher starts a task for each *share* that is due: one message, a batch, or a
 bulk handler's list. The task runs one transaction, and gives back whatever that has not finished, so that no message waits
 behind a slow one of another key. Only the parts of a failed list stay with their task, because a later share would mix
 them with other messages.
@@ -9,7 +9,9 @@ A task takes its share before it has a permit and a connection, because each of 
 from the pool. If it gets none, it gives the share back.
 """
 
+import _thread
 import inspect
+import logging
 import math
 import threading
 import time
@@ -17,12 +19,13 @@ from collections.abc import Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from heapq import heappop, heappush
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from .._batches import Batches
 from .._bulk import lists_or_batches
 from .._concurrency import BULK_MESSAGES_PER_TASK, is_without_connection, semaphore_for_caller, share_size
 from .._consumers import AnyStyle, Async, Blocking
+from .._errors import sqlstate
 from .._message import Message, Outcome
 from .._permits import Caller
 from .._policy import DEFAULT_LIST_SIZE
@@ -30,37 +33,46 @@ from .._processor import Job
 from .._styles import Event, Start, Task
 from .._transaction import on_begin
 from .._workers import TICK_SECONDS
-from .queue import Arrival, Entry, Limits, Queue
+from .bounds import Bounds
+from .caution import Caution
+from .identity import place
+from .offsets import Offsets, Ticket
+from .queue import Arrival, Entry, Queue
 
-R = TypeVar("R")  # a poll's receipt
-R_contra = TypeVar("R_contra", contravariant=True)
-
-LIMITS = Limits(unfinished=5000, bytes=64 * 2**20, unacknowledged=100_000)
 REPEAT_SECONDS = 1  # the pause after an error
 # A bulk handler's short list does not start beside one that is younger than this. Many short lists would only fill the
 # CPUs, and would deadlock if they lock rows in no fixed order.
 LIST_INTERVAL_SECONDS = 0.02
+AT_BOUND = "%s: reading has stopped at the bound of %s, and no message has finished for a lease: the oldest record is %s"
+LISTS_CONFLICT = (
+    "%s: lists have conflicted with each other, so fewer run at once for ten minutes: "
+    "let the handler lock its rows in sorted order, at READ COMMITTED"
+)
+
+log = logging.getLogger("sequential_inbox")
 
 
-class Loop(Protocol[R_contra]):
+class Loop(Protocol):
     """What the dispatcher needs from the broker's loop. Any task can call these methods, so none of them may wait."""
 
-    stopping: Event
+    halting: Event  # no further transaction may start
+
+    def is_halting(self) -> bool:
+        """Can be true a moment before `halting` is set."""
 
     def is_stopping(self) -> bool:
-        """Can be true a moment before `stopping` is set."""
-
-    def acknowledge(self, receipt: R_contra) -> None: ...
+        """Returns whether the loop reads no more."""
 
     def warn_of_repeat(self, error: Exception) -> None: ...
 
     def fail(self, error: BaseException) -> None:
-        """Sets `stopping`, and raises the error when all has ended."""
+        """Sets `halting`, and raises the error when all has ended."""
 
 
 class Queued(NamedTuple):
     job: Job
-    context: Context  # the loop's context variables when it added the poll, which the handler gets
+    ticket: Ticket
+    context: Context  # the loop's context variables when it added the message, which the handler gets
 
 
 @dataclass(eq=False)
@@ -69,6 +81,8 @@ class Share:
     batches: Batches  # runs them
     wake: Event  # ends its task's wait for a permit
     slot: int  # the index of the thread that runs its task
+    taken_at: float
+    has_company: bool  # whether another share has run beside it
     is_in_transaction: bool = False  # not yet while it waits for a connection; and until its messages count as finished
 
     def note_begin(self) -> None:
@@ -79,20 +93,23 @@ def can_read_on(consumer: AnyStyle[Any]) -> bool:
     """Returns false if the loop must pass each poll to process_batch().
 
     Without `concurrency`, and at SERIALIZABLE, users can rely on the order between keys. A test's transaction has only one
-    connection. And whoever has overridden process_batch(), say to set a tenant, must go on seeing each message.
+    connection. And whoever has overridden process_batch(), say to set a tenant, must go on seeing each message. If
+    gevent has replaced the threads with greenlets, each wait for a record would block all running handlers.
     """
+    has_greenlets = not inspect.isbuiltin(_thread.get_ident)
     method = inspect.getattr_static(consumer, "process_batch")
     is_overridden = method is not Blocking.process_batch and method is not Async.process_batch
     is_concurrent = consumer.concurrency > 1 and consumer.isolation != "serializable"
-    return is_concurrent and not is_overridden and semaphore_for_caller(consumer) is not None
+    return is_concurrent and not (is_overridden or has_greenlets) and semaphore_for_caller(consumer) is not None
 
 
-class Dispatcher(Generic[R]):
+class Dispatcher:
     """Whoever changes the queue also starts the tasks that have become due, which saves threads a switch for each message."""
 
-    def __init__(self, consumer: AnyStyle[Any], loop: Loop[R], starts: Sequence[Start]) -> None:
+    def __init__(self, consumer: AnyStyle[Any], loop: Loop, offsets: Offsets, starts: Sequence[Start]) -> None:
         """`starts` has one function for each of the `concurrency` tasks, and each has its own thread."""
         self.consumer, self.loop, self.starts, self.style = consumer, loop, starts, consumer._style
+        self.offsets = offsets
         self.tasks: set[Task] = set()
         self.changed = self.style.event()  # wakes run()
         self.may_have_room = self.style.event()  # wakes wait_for_room()
@@ -100,34 +117,41 @@ class Dispatcher(Generic[R]):
         # let the loop store faster than the workers drain.
         self.backpressure = self.style.lock()
         self.lock = threading.Lock()  # guards all that follows; nobody awaits anything while holding it
-        self.queue: Queue[Queued, R] = Queue(LIMITS)
+        self.queue: Queue[Queued] = Queue()
+        self.bounds, self.caution = Bounds(self.queue, offsets), Caution()
         self.shares: set[Share] = set()  # one for each running task
         # A heap. A share gets the first free thread, because Django opens a connection for each thread that is used.
         self.free_slots = list(range(len(starts)))
         self.semaphore, self.most_tasks = consumer._semaphore(), 1
         self.fitting = 0  # how many messages a bulk handler would finish in half its timeout, at its last speed
-        self.is_failing = False  # whether a task has met an error, and no message has finished since
-        self.taken_at = self.finished_at = self.warned_at = -math.inf
+        self.is_failing = False  # whether an error may concern all messages, and none has finished since
+        self.probe: Entry[Queued] | None = None  # the last message that retry_one() has brought back
+        self.taken_at = self.finished_at = self.warned_at = self.retry_at = -math.inf
 
-    def add_poll(self, messages: list[Message], receipt: R) -> None:
+    def add(self, messages: list[Message], tickets: list[Ticket]) -> None:
         consumer, context = self.consumer, copy_context()
-        arrivals = [arrival_of(consumer._prepare(it), context) for it in messages]
+        arrivals = [arrival_of(consumer._prepare(it), ticket, context) for it, ticket in zip(messages, tickets, strict=True)]
         semaphore = consumer._semaphore()  # the application can resize or replace the pool
         with self.lock:
             self.semaphore, self.most_tasks = semaphore, min(len(self.starts), semaphore.limit or len(self.starts))
-            self.queue.add_poll(arrivals, receipt)
+            self.queue.add(arrivals)
         self.after_change()
 
-    async def wait_for_room(self) -> None:
-        """Waits until the loop may read on, or is stopping."""
-        while not (self.queue.has_room() or self.loop.is_stopping()):
+    async def wait_for_room(self) -> bool:
+        """Waits until the loop may read on, or is stopping. Returns false if it may read only one record, at a bound."""
+        start = time.monotonic()
+        while self.bounds.reached() and not self.loop.is_stopping():
+            if self.bounds.may_read_one(start, time.monotonic()):
+                return False
             await self.style.wait(self.may_have_room, TICK_SECONDS)
             self.may_have_room.clear()
+        return True
 
     async def run(self) -> None:
-        """Starts the shares that become due with time. After the stop, it returns when the running tasks have ended."""
+        """Starts the shares that become due with time. When the loop halts, it returns once the running tasks have ended."""
         try:
-            while not self.loop.is_stopping():
+            while not self.loop.is_halting():
+                self.warn_if_stalled()
                 await self.style.wait(self.changed, min(self.start_tasks(), TICK_SECONDS))
                 self.changed.clear()
             while shares := self.running_shares():
@@ -139,12 +163,19 @@ class Dispatcher(Generic[R]):
             for task in self.tasks.copy():
                 task.cancel()
 
+    def warn_if_stalled(self) -> None:
+        with self.lock:
+            bound = self.bounds.newly_stalled(time.monotonic(), self.consumer.lease.total_seconds())
+            oldest = self.queue.oldest(it.entries[0] for it in self.shares if it.entries) if bound else None
+        if oldest:
+            log.warning(AT_BOUND, self.consumer.name, bound, place(oldest.message.job.message))
+
     def running_shares(self) -> list[Share]:
         with self.lock:
             return list(self.shares)
 
     def after_change(self, ended: Share | None = None) -> None:
-        if self.start_tasks(ended) < math.inf or self.loop.is_stopping():
+        if self.start_tasks(ended) < math.inf or self.loop.is_halting():
             self.changed.set()
 
     def start_tasks(self, ended: Share | None = None) -> float:
@@ -158,6 +189,7 @@ class Dispatcher(Generic[R]):
                 self.keep(ended, 0)
                 self.shares.remove(ended)
                 heappush(self.free_slots, ended.slot)
+            self.retry_one()
             while (seconds := self.seconds_until_due()) <= 0:
                 due.append(self.take_share())
         for share in due:
@@ -167,17 +199,29 @@ class Dispatcher(Generic[R]):
             task.add_done_callback(self.tasks.discard)
         return seconds
 
+    def retry_one(self) -> None:
+        """Gives the messages that are set aside one try a second, in turn. In an outage, any other message goes first."""
+        queue = self.queue
+        if queue.aside and not (self.is_failing and queue.ready) and (now := time.monotonic()) >= self.retry_at:
+            self.probe, self.retry_at = queue.bring_back(), now + REPEAT_SECONDS
+
     def seconds_until_due(self) -> float:
         """Returns how long the next share must wait. An outage thus costs one try a second, however many keys wait."""
-        queue, interval = self.queue, 0.0
-        if not queue.ready or len(self.shares) >= self.most_tasks or self.loop.is_stopping():
+        if not self.queue.ready or len(self.shares) >= self.most_tasks or self.loop.is_halting():
             return math.inf
         if self.is_failing:
-            interval = REPEAT_SECONDS
-        elif self.consumer._is_bulk() and queue.taken:
-            is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, self.consumer.batch_size))
-            interval = 0 if is_long else LIST_INTERVAL_SECONDS
-        return self.taken_at + interval - time.monotonic()
+            return self.taken_at + REPEAT_SECONDS - time.monotonic()
+        return self.seconds_until_next_list() if self.consumer._is_bulk() and self.queue.taken else 0
+
+    def seconds_until_next_list(self) -> float:
+        """Returns how long a list must wait before it starts beside the running ones."""
+        queue, batch_size, now = self.queue, self.consumer.batch_size, time.monotonic()
+        is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, batch_size))
+        due_at = now if is_long else self.taken_at + LIST_INTERVAL_SECONDS
+        if self.caution.covers(now):
+            starts = [it.taken_at for it in self.shares if it.entries]
+            due_at = max(due_at, self.caution.next_list_at(starts, min(queue.unfinished, batch_size) if is_long else 0))
+        return due_at - now
 
     def take_share(self) -> Share:
         """Spreads the unfinished messages over the tasks, but does not make a list shorter than its default for that."""
@@ -188,9 +232,12 @@ class Dispatcher(Generic[R]):
             most = min(most, max(self.fitting, BULK_MESSAGES_PER_TASK, math.ceil(most / self.most_tasks)))
         entries = self.queue.take(share_size(consumer, size, per_task), most)
         batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
-        self.shares.add(share := Share(entries, batches, self.style.event(), heappop(self.free_slots)))
-        self.keep(share, len(batches.next_group()) or 1)
         self.taken_at = time.monotonic()
+        share = Share(entries, batches, self.style.event(), heappop(self.free_slots), self.taken_at, bool(self.shares))
+        if len(self.shares) == 1:  # of several, each has company already
+            next(iter(self.shares)).has_company = True
+        self.shares.add(share)
+        self.keep(share, len(batches.next_group()) or 1)
         return share
 
     def keep(self, share: Share, count: int) -> None:
@@ -206,7 +253,10 @@ class Dispatcher(Generic[R]):
             try:
                 await self.run_share(share)
             except Exception as error:
-                await (self.pause_after_refusal if is_without_connection(error) else self.pause_after_failure)(share, error)
+                if is_without_connection(error):
+                    await self.pause_after_refusal(share, error)
+                else:
+                    self.set_aside(share, error)
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             self.loop.fail(error)
         finally:
@@ -224,22 +274,43 @@ class Dispatcher(Generic[R]):
         try:
             while batches.todo:
                 with caller.new_permit() as permit:
-                    if not await caller.acquire(permit, share.wake, lambda: not self.loop.is_stopping()):
+                    if not await caller.acquire(permit, share.wake, lambda: not self.loop.is_halting()):
                         return
-                    start = time.perf_counter()
+                    start, first = time.perf_counter(), batches.todo[0]
+                    first.has_conflicted = False
                     outcomes = [it for _, it in await caller.run(permit, batches.step())]
-                if consumer.timeout:
-                    speed = outcomes.count("processed") / max(time.perf_counter() - start, 0.001)  # tests freeze clocks
-                    self.fitting = int(speed * consumer.timeout.total_seconds() / 2)
+                self.note_speed(outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
+                goes_back_whole = consumer._is_bulk() and first.has_conflicted and self.note_conflict(share)
                 await self.finish(share, outcomes)
                 share.is_in_transaction = False
-                if not (batches.exit or (consumer._is_bulk() and batches.is_searching())):
+                if not (batches.exit or (consumer._is_bulk() and batches.is_searching() and not goes_back_whole)):
                     return
                 self.after_change()
         finally:
             share.is_in_transaction = False
             if batches.exit:
                 raise batches.exit
+
+    def note_speed(self, outcomes: list[Outcome], seconds: float) -> None:
+        processed = outcomes.count("processed")
+        if timeout := self.consumer.timeout:
+            self.fitting = int(processed / seconds * timeout.total_seconds() / 2)
+        if processed:
+            self.caution.last_list_seconds = seconds
+
+    def note_conflict(self, share: Share) -> bool:
+        """Returns whether the list has conflicted beside more lists than will run from now on.
+
+        It then goes back whole, because its parts would conflict with those of the others again.
+        """
+        with self.lock:
+            if not share.has_company or self.caution.covers(share.taken_at):
+                return False
+            is_first = not self.caution.has_begun()
+            self.caution.begin(time.monotonic())
+        if is_first:
+            log.warning(LISTS_CONFLICT, self.consumer.name)
+        return True
 
     async def finish(self, share: Share, outcomes: list[Outcome]) -> None:
         """Finishes the first messages of the share.
@@ -258,42 +329,52 @@ class Dispatcher(Generic[R]):
         else:
             await self.consumer._tell_workers(outcomes)
         with self.lock:
-            for it in share.entries[: len(outcomes)]:
-                self.queue.finish(it)
+            finished = share.entries[: len(outcomes)]
             del share.entries[: len(outcomes)]
+            for it in finished:
+                self.queue.finish(it)
+            self.offsets.finish([it.message.ticket for it in finished])
+            if self.is_failing or finished[0] is self.probe:  # the cause of the errors may be gone
+                while self.queue.aside:
+                    self.queue.bring_back()
             self.is_failing, self.finished_at = False, time.monotonic()
-            for receipt in self.queue.acknowledge():  # under the lock, so that the offsets are stored in order
-                self.loop.acknowledge(receipt)
-            if not self.may_have_room.is_set() and self.queue.has_room():
+            self.bounds.note_finished(finished[0], self.finished_at)
+            if not self.may_have_room.is_set() and not self.bounds.reached():
                 self.may_have_room.set()
 
-    async def pause_after_failure(self, share: Share, error: Exception) -> None:
-        """The share's first message waits here, so that another key gets the next try.
+    def set_aside(self, share: Share, error: Exception) -> None:
+        """Sets the share's first message aside, for which the inbox has raised.
 
-        If that succeeds, the error has concerned only this message, and the others go on.
+        The other messages are slowed down only if the error is news, and may concern them too. An error of class 22 is
+        about this message's values.
         """
         with self.lock:
-            self.is_failing = True
             self.keep(share, 1)
+            entry = share.entries.pop()
+            self.is_failing |= not (entry.was_set_aside or (sqlstate(error) or "").startswith("22"))
+            entry.message.job.forget_lists()
+            entry.message.job.runs_alone = True
+            self.queue.set_aside(entry)
+            self.retry_at = time.monotonic() + REPEAT_SECONDS
         self.warn_once_a_second(error)
-        await self.pause()
+        self.style.close_connections()  # Django would keep one that has broken
 
     async def pause_after_refusal(self, share: Share, error: Exception) -> None:
         """The task has got no connection. That is no outage if other tasks finish messages, or are in a transaction."""
         with self.lock:
-            refused_at = time.monotonic()
+            refused_at, message = time.monotonic(), share.entries[0].message.job.message
             self.keep(share, 0)
-        await self.pause()
+        self.after_change()
+        self.style.close_connections()
+        await self.style.wait(self.loop.halting, REPEAT_SECONDS)
         with self.lock:
-            if self.finished_at >= refused_at or any(it.is_in_transaction for it in self.shares) or self.loop.is_stopping():
+            if self.finished_at >= refused_at or any(it.is_in_transaction for it in self.shares) or self.loop.is_halting():
                 return
             self.is_failing = True
+        span = self.consumer._span(message)
+        span.fail(error)
+        span.end("error")
         self.warn_once_a_second(error)
-
-    async def pause(self) -> None:
-        self.after_change()
-        self.style.close_connections()  # Django would keep one that has broken
-        await self.style.wait(self.loop.stopping, REPEAT_SECONDS)
 
     def warn_once_a_second(self, error: Exception) -> None:
         with self.lock:
@@ -303,7 +384,7 @@ class Dispatcher(Generic[R]):
         self.loop.warn_of_repeat(error)
 
 
-def arrival_of(job: Job, context: Context) -> Arrival[Queued]:
+def arrival_of(job: Job, ticket: Ticket, context: Context) -> Arrival[Queued]:
     job.has_other_tasks = True
     size = sum(len(it) for it in job.arguments.values() if isinstance(it, bytes | str))
-    return Arrival(Queued(job, context), job.order_keys(), size)
+    return Arrival(Queued(job, ticket, context), job.order_keys(), size)

@@ -1,38 +1,30 @@
 """The messages that a broker's loop has read, but not yet finished (K1).
 
-This file knows neither the broker nor the database. It says which messages may run, which polls may be acknowledged,
-and whether the loop may read on. It has no lock of its own.
+This file knows neither the broker nor the database. It says which messages may run. It has no lock of its own.
 
 Messages that have a *key* in common run one after the other, so each waits for its *predecessors*: the last unfinished
-message with each of its keys. A message is in one of four states:
+message with each of its keys. A message is in one of five states:
 
 | state | meaning | next state |
 |---|---|---|
 | blocked | It has an unfinished predecessor. | ready, or taken together with its predecessors |
 | ready | It has none. | taken |
-| taken | A task has it. | finished, or given back to be blocked or ready again |
-| finished | The inbox has it, and the queue keeps only its poll's receipt. | |
+| taken | A task has it. | finished, set aside, or given back to be blocked or ready again |
+| set aside | Its transaction has raised an error. | ready |
+| finished | The inbox has it, and the queue forgets it. | |
 
-No operation looks at more than the messages that it is given or returns, and their direct successors.
+Apart from oldest(), no operation looks at more than the messages that it is given or returns, and their direct
+successors.
 """
 
 from collections import deque
-from collections.abc import Hashable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from operator import attrgetter
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 M = TypeVar("M")  # a message
-R = TypeVar("R")  # a receipt: what the broker needs to acknowledge one poll
-
-
-class Limits(NamedTuple):
-    """The loop stops reading while one of these is reached. Its last poll can exceed them."""
-
-    unfinished: int
-    bytes: int  # of the unfinished messages
-    unacknowledged: int  # finished messages behind an unfinished one; after a crash, the broker delivers them all again
 
 
 class Arrival(NamedTuple, Generic[M]):
@@ -43,13 +35,6 @@ class Arrival(NamedTuple, Generic[M]):
     bytes: int
 
 
-@dataclass(slots=True)
-class Poll(Generic[R]):
-    receipt: R
-    length: int
-    unfinished: int
-
-
 @dataclass(slots=True, eq=False, repr=False)
 class Entry(Generic[M]):
     """An unfinished message. One that shares two keys with another counts twice, in `predecessors` and `successors`."""
@@ -58,30 +43,24 @@ class Entry(Generic[M]):
     keys: Sequence[Hashable]
     bytes: int
     number: int  # its place in the order of reading
-    poll: Poll[Any]
     is_taken: bool = False
+    was_set_aside: bool = False
     predecessors: int = 0
     successors: "list[Entry[M]]" = field(default_factory=list)
 
 
-class Queue(Generic[M, R]):
-    def __init__(self, limits: Limits) -> None:
-        self.limits = limits
+class Queue(Generic[M]):
+    def __init__(self) -> None:
         self.ready: list[tuple[int, Entry[M]]] = []  # a heap, by number
+        self.aside: deque[Entry[M]] = deque()  # in the order in which they were set aside
         self.newest: dict[Hashable, Entry[M]] = {}  # the last unfinished message with each key
-        self.polls: deque[Poll[R]] = deque()  # those that are not acknowledged
         self.added = 0  # how many messages it has ever got
-        self.unfinished = self.bytes = self.unacknowledged = 0  # see Limits
-        self.taken = 0
+        self.unfinished = self.taken = 0
+        self.bytes = 0  # of the unfinished messages
 
-    def has_room(self) -> bool:
-        limits = self.limits
-        return self.unfinished < limits.unfinished and self.bytes < limits.bytes and self.unacknowledged < limits.unacknowledged
-
-    def add_poll(self, arrivals: Sequence[Arrival[M]], receipt: R) -> None:
-        self.polls.append(poll := Poll(receipt, len(arrivals), len(arrivals)))
+    def add(self, arrivals: Sequence[Arrival[M]]) -> None:
         for message, keys, size in arrivals:
-            entry = Entry(message, keys, size, self.added, poll)
+            entry = Entry(message, keys, size, self.added)
             for key in keys:
                 if previous := self.newest.get(key):
                     previous.successors.append(entry)
@@ -120,12 +99,21 @@ class Queue(Generic[M, R]):
         self.taken -= 1
         self.offer(entry)
 
+    def set_aside(self, entry: Entry[M]) -> None:
+        """Takes back the first message of a share, which no task gets until bring_back() is called."""
+        entry.is_taken, entry.was_set_aside = False, True
+        self.taken -= 1
+        self.aside.append(entry)
+
+    def bring_back(self) -> Entry[M]:
+        """Makes the message ready that has been set aside for longest."""
+        self.offer(entry := self.aside.popleft())
+        return entry
+
     def finish(self, entry: Entry[M]) -> None:
         self.taken -= 1
         self.unfinished -= 1
         self.bytes -= entry.bytes
-        self.unacknowledged += 1
-        entry.poll.unfinished -= 1
         for key in entry.keys:
             if self.newest[key] is entry:
                 del self.newest[key]
@@ -134,14 +122,9 @@ class Queue(Generic[M, R]):
             self.offer(it)
         entry.successors.clear()  # whoever still has this entry must not keep all later payloads of its key alive
 
-    def acknowledge(self) -> list[R]:
-        """Removes the polls that end before the oldest unfinished message, and returns their receipts in order."""
-        receipts = []
-        while self.polls and not self.polls[0].unfinished:
-            poll = self.polls.popleft()
-            self.unacknowledged -= poll.length
-            receipts.append(poll.receipt)
-        return receipts
+    def oldest(self, taken: Iterable[Entry[M]]) -> Entry[M] | None:
+        """Returns the oldest unfinished message. It cannot be blocked, so it is ready, set aside, or one of `taken`."""
+        return min([*taken, *self.aside, *(it for _, it in self.ready[:1])], key=attrgetter("number"), default=None)
 
 
 def choose(ready: Iterator[Entry[M]], enough: int, most: int) -> list[Entry[M]]:

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from .._consumers import Async, Blocking
 from .._deadline import PROMPT_SECONDS
-from .._errors import kind_and_stack
+from .._errors import kind_and_stack, noted_record
 from .._handler import Cancelled, WorkerState, current_worker
 from .._message import Message
 from .._policy import DEFAULT_LIST_SIZE, Policy
@@ -22,7 +22,7 @@ from .._signals import stop_for_work
 from .._styles import Event, Start, Style, Task, Threads, join
 from .._workers import TICK_SECONDS
 from .advice import advice_for
-from .client import Client, Offset, Record, last_offsets
+from .client import Client, Record
 from .dispatch import REPEAT_SECONDS, Dispatcher, can_read_on
 from .identity import Identify, identified, place
 from .watch import Watch
@@ -45,36 +45,42 @@ class Service:
     stop: Event  # the application's, or that of the signals
     start_in_thread: Start  # starts a task in the one thread that may call the client
 
-    def __init__(self, consumer: Blocking[Any] | Async[Any], client: Client, identify: Identify | None) -> None:
-        self.consumer, self.client, self.identify = consumer, client, identify
+    def __init__(self, consumer: Blocking[Any] | Async[Any], client: Client, identify: Identify | None, finish_on_stop: bool) -> None:
+        self.consumer, self.client, self.identify, self.finish_on_stop = consumer, client, identify, finish_on_stop
         self.style: Style = consumer._style
         self.is_async = isinstance(consumer, Async)
         self.reader = WorkerState(consumer, can_be_cancelled=consumer.shutdown_timeout is not None, is_reader=True)
         self.watch = Watch(consumer)
-        self.stopping = self.style.event()
+        self.stopping = self.style.event()  # the reader reads no more, the workers stop, and the shutdown_timeout runs
+        self.halting = self.style.event() if finish_on_stop else self.stopping  # the reader starts and repeats nothing
         self.errors: list[BaseException] = []
         self.logged_kinds: set[str] = set()
 
     def is_stopping(self) -> bool:
         return self.stop.is_set() or self.stopping.is_set()
 
+    def is_halting(self) -> bool:
+        return self.halting.is_set() if self.finish_on_stop else self.is_stopping()
+
     async def run(self, given: Event | None) -> None:
         with (
             stop_for_work() if given is None else nullcontext(given) as self.stop,
             self.watch.running() if self.identify else nullcontext(),
             Threads().workers(1) as self.start_in_thread,
-            self.style.workers(2) as start,
+            self.style.workers(3) as start,
         ):
             try:
                 await self.call_client(self.client.subscribe())
                 await self.run_both(start)
             finally:
                 await self.leave_group()
+        self.log_unfinished(self.client.offsets.unfinished)
         if self.errors:
             raise self.errors[0]
 
     async def run_both(self, start: Start) -> None:
         reading, working = start(self.guard(self.receive)), start(self.guard(self.work))
+        storing = start(self.guard(self.store_offsets))
         try:
             while not self.is_stopping():  # we cannot wait for `stop`, which may be of the other style
                 await self.style.wait(self.stopping, TICK_SECONDS)
@@ -85,8 +91,9 @@ class Service:
                 await join(self.style, working, math.inf)  # work() obeys the shutdown_timeout itself
             finally:
                 self.reader.cancel()
-                reading.cancel()
-                working.cancel()
+                self.halting.set()
+                for it in reading, working, storing:
+                    it.cancel()
 
     async def end_reader(self, reading: Task) -> None:
         """Waits for the reader's running handlers, and cancels them at the shutdown_timeout."""
@@ -95,6 +102,7 @@ class Service:
         if reading.done():
             return
         self.reader.cancel()
+        self.halting.set()
         log.info("%s: the shutdown_timeout has passed, and Kafka redelivers an unfinished poll", self.consumer.name)
         # Wait only until the cancelled handlers' transactions have ended. Other tasks may be waiting for a connection.
         for _ in range(round(PROMPT_SECONDS / TICK_SECONDS)):
@@ -114,18 +122,31 @@ class Service:
         else:
             log.warning("%s: Kafka has not answered in time, and will redeliver the last records", self.consumer.name)
 
+    def log_unfinished(self, count: int) -> None:
+        if count and self.finish_on_stop:
+            log.warning("%s: finish_on_stop could not finish all records, and leaves some to Kafka: %d", self.consumer.name, count)
+        elif count:
+            log.info("%s: records that were read but not finished are left to Kafka: %d", self.consumer.name, count)
+
     async def guard(self, part: Callable[[], Awaitable[None]]) -> None:
-        """Runs the reader or the workers. When they end, it keeps their error for run(), and stops all other parts."""
+        """Runs a part, such as the workers. When that ends, it keeps its error for run(), and stops all other parts."""
         try:
             await part()
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             if not (isinstance(error, Cancelled) or self.style.is_cancellation(error)):
                 self.errors.append(error)
+                self.halting.set()
         finally:
             self.stopping.set()
 
     async def work(self) -> None:
         await self.style.call(self.consumer.work, self.consumer.concurrency, self.stopping)
+
+    async def store_offsets(self) -> None:
+        """Hands the offsets over at intervals, because a switch to the client's thread would slow each message down."""
+        while True:
+            await self.style.wait(self.style.event(), TICK_SECONDS)
+            await self.call_client(self.client.store())
 
     async def receive(self) -> None:
         current_worker.set(self.reader)  # each task has a context of its own
@@ -134,7 +155,8 @@ class Service:
         with self.style.workers(1) as start, ExitStack() as threads:
             # The first thread keeps its connections, or each message of a quiet topic would need a new one.
             limits = [None] + [IDLE_SECONDS] * (self.consumer.concurrency - 1)
-            dispatcher = Dispatcher(self.consumer, self, [threads.enter_context(self.style.workers(1, it)) for it in limits])
+            starts = [threads.enter_context(self.style.workers(1, it)) for it in limits]
+            dispatcher = Dispatcher(self.consumer, self, self.client.offsets, starts)
             reading = start(self.guard(partial(self.read, dispatcher)))
             try:
                 await dispatcher.run()
@@ -142,23 +164,27 @@ class Service:
             finally:
                 reading.cancel()
 
-    async def read(self, dispatcher: Dispatcher[list[Offset]] | None) -> None:
+    async def read(self, dispatcher: Dispatcher | None) -> None:
         """Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next."""
-        size = poll_size(self.consumer)
-        while not self.stopping.is_set():
-            records = await self.call_client(self.client.poll(size))
-            while records:
-                messages, delay = await self.identify_first(records)
-                offsets, records = last_offsets(records[: len(messages)]), records[len(messages) :]
-                if messages and dispatcher:
-                    dispatcher.add_poll(messages, offsets)
-                elif messages:
-                    await self.deliver(messages)
-                    self.acknowledge(offsets)
-                if records:
-                    await self.pause(delay)
-            if dispatcher:
-                await dispatcher.wait_for_room()
+        full_size, has_room = poll_size(self.consumer), True
+        while not self.is_stopping():
+            await self.pass_on(await self.call_client(self.client.poll(full_size if has_room else 1)), dispatcher)
+            has_room = not dispatcher or await dispatcher.wait_for_room()
+        while self.client.offsets.unfinished and not self.is_halting():  # only with finish_on_stop
+            await self.style.wait(self.halting, TICK_SECONDS)
+        self.halting.set()
+
+    async def pass_on(self, records: list[Record], dispatcher: Dispatcher | None) -> None:
+        while records:
+            messages, delay = await self.identify_first(records)
+            tickets, records = [it.ticket for it in records[: len(messages)]], records[len(messages) :]
+            if messages and dispatcher:
+                dispatcher.add(messages, tickets)
+            elif messages:
+                await self.deliver(messages)
+                self.client.offsets.finish(tickets)
+            if records:
+                await self.pause(delay)
 
     async def identify_first(self, records: list[Record]) -> tuple[list[Message], float]:
         """Returns the messages before the first record for which `identify` fails, and the seconds until its next try."""
@@ -192,25 +218,23 @@ class Service:
             await self.pause(seconds)
 
     async def pause(self, seconds: float) -> None:
-        """Waits before a repeat. Raises Cancelled if the loop is stopping."""
+        """Waits before a repeat. Raises Cancelled if the loop halts."""
         self.style.close_connections()  # Django would keep one that has broken in `identify`
-        await self.style.wait(self.stopping, seconds)
-        if self.stopping.is_set():
+        await self.style.wait(self.halting, seconds)
+        if self.halting.is_set():
             raise Cancelled
 
     def warn_of_repeat(self, error: Exception) -> None:
         kind, stack = kind_and_stack(error)
-        log.warning("%s: the records will be repeated after %s%s\n%s", self.consumer.name, kind, advice_for(kind), stack)
-
-    def acknowledge(self, receipt: list[Offset]) -> None:
-        """Does not wait, because the client's thread may be in a poll. That thread stores the offsets before it closes."""
-        if not self.reader.is_cancelled:
-            self.start_in_thread(self.client.store(receipt))
+        record = f" ({it})" if (it := noted_record(error)) else ""
+        text = "%s: the records will be repeated after %s%s%s\n%s"
+        log.warning(text, self.consumer.name, kind, advice_for(kind), record, stack)
 
     def fail(self, error: BaseException) -> None:
         """After the shutdown_timeout, the error only says that a handler was cancelled."""
         if not self.reader.is_cancelled:
             self.errors.append(error)
+        self.halting.set()
         self.stopping.set()
 
     async def call_client(self, call: Coroutine[Any, Any, T]) -> T:

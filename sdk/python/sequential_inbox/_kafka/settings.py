@@ -10,7 +10,7 @@ DEFAULTS = {
     # A topic whose ACL was refused stays unread until the next refresh, by default for five minutes.
     "topic.metadata.refresh.interval.ms": 10_000,
 }
-NO_COMMITS = "no offset would ever be committed. Only those of finished polls are, so auto-commit is safe"
+NO_COMMITS = "no offset would ever be committed. Only those of finished records are, so auto-commit is safe"
 # The spellings of 0 for C's strtol(), which also reads octal and hexadecimal, and ignores a suffix.
 ZERO = r"\s*[+-]?(0x0+(?![0-9a-f])|0(?!x[0-9a-f])0*(?![0-7])).*"
 # The values that the loop refuses, with the reason. Each pattern matches all spellings that librdkafka accepts for the
@@ -27,6 +27,12 @@ BROKERS = "bootstrap.servers", "metadata.broker.list", "test.mock.num.brokers"  
 def addresses(settings: Mapping[str, Any]) -> str:
     """Returns the bootstrap brokers for the log. If one was given as a URL with a password, the result lacks that part."""
     return next((str(settings[it]).rpartition("@")[2] for it in BROKERS if settings.get(it)), "")
+
+
+def starts_at_end(settings: Mapping[str, Any]) -> bool:
+    """Returns whether a partition without an offset starts at its end. Of the setting's two names, the later one wins."""
+    *_, reset = (it for name, it in settings.items() if name.removeprefix("topic.") == "auto.offset.reset")
+    return str(reset).strip().lower() in ("latest", "largest", "end")
 
 
 def complete(config: Mapping[str, Any]) -> dict[str, Any]:
