@@ -93,21 +93,24 @@ export function shareSize(processor: Processor, isBulk: boolean, wanted: number)
 /** Returns the longest group first. Contexts that share an id are one group, so that the first delivery of that id wins. */
 function groupsOf(entries: Entry[]): Entry[][] {
   const byKey = new Map<string, Entry[]>();
+  const groups = new Set<Entry[]>();
   for (const entry of entries) {
     const found = new Set(keysOf(entry.job).map((key) => byKey.get(key) ?? []));
     const [group = [], other = []] = longestFirst(found);
+    groups.add(group).delete(other);
     for (const joining of [...other, entry]) {
       group.push(joining);
       for (const key of keysOf(joining.job)) byKey.set(key, group);
     }
   }
-  return longestFirst(new Set(byKey.values()));
+  return longestFirst(groups);
 }
 
 /** Jobs with a common key run one after the other. Their ids and contexts are compared as they reach the database. */
 export function keysOf(job: Job): string[] {
   const { id, context = null } = job.message;
-  return context === null ? [`id ${id}`] : [`id ${id}`, `context ${context}`];
+  const keys = id ? [`id ${id}`] : []; // messages without an id have none in common
+  return context === null ? keys : [...keys, `context ${context}`];
 }
 
 const longestFirst = (groups: Set<Entry[]>): Entry[][] => [...groups].sort((a, b) => b.length - a.length);

@@ -1,6 +1,6 @@
 // Runs the messages of a broker's loop while the loop reads on, so that a slow one holds back only its own key (K1).
 //
-// The loop adds its polls to a Queue. The dispatcher starts a *task* for each *share* that is due, which is one message,
+// The loop adds its records to a Queue. The dispatcher starts a *task* for each *share* that is due, which is one message,
 // a batch or a list. A task gets a permit and a connection, takes a share, and runs one transaction. It repeats that
 // until no share is due.
 //
@@ -8,18 +8,22 @@
 // parts of a failed list stay with their task, because a later share would mix them with other messages.
 
 import type { Pool } from "pg";
+import { boundOf, Stall } from "./bounds.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
+import { Caution } from "./caution.js";
 import { keysOf, maxTasks, shareSize } from "./concurrency.js";
+import { sqlstateOf } from "./errors.js";
+import type { Offsets, Ticket } from "./kafka-offsets.js";
+import { warn, warnOnce } from "./log.js";
 import { jobOf, payloadBytes, type Delivery, type Job } from "./message.js";
 import { Caller } from "./permits.js";
 import { DEFAULT_LIST_SIZE, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
-import { Queue, type Arrival, type Limits, type Size } from "./queue.js";
+import { Queue, type Arrival, type Size } from "./queue.js";
 import { forgetSearch } from "./search.js";
 import { onAbort, pause, unlessAborted } from "./signals.js";
+import { Span } from "./telemetry.js";
 import { Bell, now } from "./time.js";
-
-const LIMITS: Limits = { unfinished: 5000, bytes: 64 * 2 ** 20, unacknowledged: 100_000 };
 
 /** The wait before a broker's loop repeats messages. */
 export const REPEAT_MS = 1000;
@@ -29,8 +33,13 @@ export const REPEAT_MS = 1000;
  */
 const LIST_INTERVAL_MS = 20;
 
-/** Acknowledges one poll. It must not keep the poll's records, because up to 100,000 of them can wait for that. */
-export type Receipt = () => void;
+/** What a task has taken from the queue. It has no jobs between two shares. */
+interface Share {
+  readonly jobs: Job[];
+  takenAt: number;
+  /** Whether another share has run beside it. */
+  hasCompany: boolean;
+}
 
 /** What the dispatcher needs from its consumer. */
 export interface Host {
@@ -48,9 +57,14 @@ export class Dispatcher {
   readonly #settings: Settings;
   readonly #processor: Processor;
   readonly #maxTasks: number;
-  readonly #stop: AbortSignal;
+  readonly #offsets: Offsets;
+  readonly #halt: AbortSignal;
   readonly #warn: (error: unknown) => void;
-  readonly #queue = new Queue<Job, Receipt>(LIMITS);
+  readonly #queue = new Queue<Job, Ticket>();
+  /** Those that have jobs. */
+  readonly #shares = new Set<Share>();
+  readonly #caution = new Caution();
+  readonly #stall: Stall;
   /** Wakes run(). */
   readonly #changed = new Bell();
   readonly #hasRoom = new Bell();
@@ -62,8 +76,13 @@ export class Dispatcher {
    * that are due: a task that is still logging in after its share is gone must not hold up the next share.
    */
   #coming = 0;
-  /** Whether a transaction has rejected, and no message has finished since. */
+  /** Whether an error may concern all messages, and none has finished since. */
   #isFailing = false;
+  /** The last message that #retryOne() has brought back. */
+  #probe: Job | undefined;
+  #retryAt = -Infinity;
+  /** Whether the loop will add no further message. */
+  #hasEnded = false;
   /** How many messages a bulk handler would finish in half its timeout, at its last speed. */
   #fitting = 0;
   #takenAt = -Infinity;
@@ -72,45 +91,70 @@ export class Dispatcher {
   /** Resolves when all tasks that wait for the workers have done so. */
   #backpressure = Promise.resolve();
 
-  /** `warn` logs that messages will be repeated after this error. */
-  constructor(host: Host, stop: AbortSignal, warn: (error: unknown) => void) {
+  /** After `halt`, no further transaction starts. `warnOfRepeat` logs that messages will be repeated after this error. */
+  constructor(host: Host, offsets: Offsets, halt: AbortSignal, warnOfRepeat: (error: unknown) => void) {
     this.#host = host;
     this.#settings = host.settings;
     this.#processor = host.newProcessor();
     this.#maxTasks = maxTasks(this.#newCaller(), host.settings);
-    this.#stop = stop;
-    this.#warn = warn;
+    this.#offsets = offsets;
+    this.#halt = halt;
+    this.#warn = warnOfRepeat;
+    this.#stall = new Stall(host.settings.leaseMs, (bound) => this.#warnOfStall(bound));
   }
 
-  addPoll(messages: Delivery[], receipt: Receipt): void {
-    this.#queue.addPoll(messages.map((it) => arrivalOf(jobOf(it, false))), receipt);
+  add(messages: Delivery[], tickets: Ticket[]): void {
+    this.#queue.add(messages.map((it, index) => arrivalOf(jobOf(it, false), tickets[index]!)));
     this.#changed.ring();
   }
 
   /** Resolves when the loop may read on, or when the signal is aborted. */
   async waitForRoom(signal: AbortSignal): Promise<void> {
-    if (!this.#queue.hasRoom && !signal.aborted) await this.#hasRoom.wait(Infinity).finally(onAbort(signal, () => this.#hasRoom.ring()));
+    if (this.#bound && !signal.aborted) await this.#hasRoom.wait(Infinity).finally(onAbort(signal, () => this.#hasRoom.ring()));
   }
 
   /**
-   * Starts tasks, and acknowledges the finished polls in order. After the stop, it resolves when no task has a share.
+   * Starts tasks. It resolves after the halt when no task has a share, or after end() when all messages are finished.
    * Only this loop starts tasks, so every handler inherits its asynchronous context, and not that of an earlier message.
    */
   async run(): Promise<void> {
-    const unlisten = onAbort(this.#stop, () => this.#changed.ring());
-    for (;;) {
-      for (const acknowledge of this.#queue.acknowledge()) acknowledge();
-      if (this.#stop.aborted && (this.#queue.takenCount === 0 || this.#processor.isCancelled)) break;
-      if (this.#queue.hasRoom) this.#hasRoom.ring();
-      await this.#changed.wait(this.#startTasks());
+    const unlisten = onAbort(this.#halt, () => this.#changed.ring());
+    while (!this.#isOver) {
+      const bound = this.#bound;
+      if (!bound) this.#hasRoom.ring();
+      await this.#changed.wait(Math.min(this.#stall.check(bound, now()), this.#retryOne(), this.#startTasks()));
     }
     unlisten();
+  }
+
+  end(): void {
+    this.#hasEnded = true;
+    this.#changed.ring();
   }
 
   /** For the shutdown timeout. It aborts the running transactions, whose messages use no attempt, and ends run(). */
   cancel(): void {
     this.#processor.cancel();
     this.#changed.ring();
+  }
+
+  get #isOver(): boolean {
+    if (this.#halt.aborted) return this.#queue.takenCount === 0 || this.#processor.isCancelled;
+    return this.#hasEnded && this.#queue.unfinishedCount === 0;
+  }
+
+  get #bound(): string | undefined {
+    return boundOf({ unfinished: this.#queue.unfinishedCount, bytes: this.#queue.bytes, unacknowledged: this.#offsets.unacknowledged });
+  }
+
+  /**
+   * Gives the messages that are set aside one try a second, in turn. In an outage, any other message goes first. Returns
+   * after how long the next try is due.
+   */
+  #retryOne(): number {
+    if (this.#queue.asideCount === 0 || (this.#isFailing && this.#queue.readyCount > 0)) return Infinity;
+    if (now() >= this.#retryAt) [this.#probe, this.#retryAt] = [this.#queue.bringBack(), now() + REPEAT_MS];
+    return this.#retryAt - now();
   }
 
   /** Starts a task for each share that is due and has none. Returns after how long another share can become due. */
@@ -120,22 +164,30 @@ export class Dispatcher {
     this.#tasks += count;
     this.#coming = Math.min(this.#coming + count, due);
     for (let started = 0; started < count; started++) void this.#runTask();
-    return due === 0 && this.#queue.readyCount > 0 && !this.#stop.aborted ? this.#msUntilNextShare : Infinity;
+    return due === 0 && this.#queue.readyCount > 0 && !this.#halt.aborted ? this.#msUntilNextShare : Infinity;
   }
 
   /** Lists start one at a time. Each start wakes run(), which then looks at what is left. */
   get #sharesDue(): number {
     const { readyCount } = this.#queue;
-    if (readyCount === 0 || this.#stop.aborted || this.#msUntilNextShare > 0) return 0;
+    if (readyCount === 0 || this.#halt.aborted || this.#msUntilNextShare > 0) return 0;
     return this.#settings.isBulk || this.#isFailing ? 1 : Math.ceil(readyCount / this.#shareSize.enough);
   }
 
   /** An outage costs one try a second, however many keys wait. */
   get #msUntilNextShare(): number {
-    const { isBulk, batchSize } = this.#settings;
     if (this.#isFailing) return this.#takenAt + REPEAT_MS - now();
-    const isShortList = isBulk && this.#queue.takenCount > 0 && !this.#queue.canFill(Math.min(MIN_MESSAGES_PER_TASK, batchSize));
-    return isShortList ? this.#takenAt + LIST_INTERVAL_MS - now() : 0;
+    return this.#settings.isBulk && this.#shares.size > 0 ? this.#nextListAt - now() : 0;
+  }
+
+  /** When a list may start beside the running ones. */
+  get #nextListAt(): number {
+    const { batchSize } = this.#settings;
+    const isLong = this.#queue.canFill(Math.min(MIN_MESSAGES_PER_TASK, batchSize));
+    const dueAt = isLong ? -Infinity : this.#takenAt + LIST_INTERVAL_MS;
+    if (!this.#caution.covers(now())) return dueAt;
+    const messages = isLong ? Math.min(this.#queue.unfinishedCount, batchSize) : 0;
+    return Math.max(dueAt, this.#caution.nextListAt(Array.from(this.#shares, (it) => it.takenAt), messages));
   }
 
   /** Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that. */
@@ -151,16 +203,19 @@ export class Dispatcher {
   /** Never rejects. The share outlives each error, so that its messages always go back to the queue. */
   async #runTask(): Promise<void> {
     const caller = this.#newCaller();
-    const share: Job[] = [];
+    const share: Share = { jobs: [], takenAt: -Infinity, hasCompany: false };
     try {
       for (let goesOn = true; goesOn; ) {
-        const outcomes = await caller.run(() => caller.note(this.#transact(share)), this.#stop);
-        if (share.length === 0) break;
-        await this.#yieldToWorkers(share, outcomes);
-        goesOn = this.#finish(share, outcomes.length);
+        const outcomes = await caller.run(() => caller.note(this.#transact(share)), this.#halt);
+        if (share.jobs.length === 0) break;
+        const goesBackWhole = this.#noteConflict(share);
+        await this.#yieldToWorkers(share.jobs, outcomes);
+        this.#finish(share.jobs.splice(0, outcomes.length));
+        goesOn = this.#goesOn(share, goesBackWhole);
       }
     } catch (error) {
-      await (share.length > 0 ? this.#pauseAfterFailure(share, error) : this.#pauseAfterRefusal(error));
+      if (share.jobs.length > 0) this.#setAside(share, error);
+      else await this.#pauseAfterRefusal(error);
     }
     this.#keep(share, 0);
     this.#tasks--;
@@ -169,45 +224,74 @@ export class Dispatcher {
   }
 
   /** Fills an empty share, and runs its first transaction. The share is empty afterwards if nothing may start. */
-  async #transact(share: Job[]): Promise<Outcome[]> {
+  async #transact(share: Share): Promise<Outcome[]> {
     // The connection comes before the share, so that a slow login or a full server holds up no message.
     const connected = await this.#processor.inbox.connect();
-    if (this.#stop.aborted) this.#keep(share, 0);
-    else if (share.length === 0 && this.#sharesDue > 0) this.#take(share);
-    if (share.length === 0) {
+    if (this.#halt.aborted) this.#keep(share, 0);
+    else if (share.jobs.length === 0 && this.#sharesDue > 0) this.#take(share);
+    const [first] = share.jobs;
+    if (first === undefined) {
       connected.releaseUnused();
       return [];
     }
     const start = now();
+    first.hasConflicted = false;
     this.#transactions++;
-    const outcomes = await this.#processor.processNext(share, connected).finally(() => this.#transactions--);
-    const speed = outcomes.filter((it) => it === "processed").length / Math.max(now() - start, 1); // tests freeze clocks
-    this.#fitting = Math.floor((speed * (this.#settings.timeoutMs ?? 0)) / 2);
+    const outcomes = await this.#processor.processNext(share.jobs, connected).finally(() => this.#transactions--);
+    this.#noteSpeed(outcomes, Math.max(now() - start, 1)); // tests freeze clocks
     return outcomes;
   }
 
-  #take(share: Job[]): void {
-    share.push(...this.#queue.take(this.#shareSize));
-    this.#keep(share, this.#processor.nextLength(share));
-    this.#takenAt = now();
+  #take(share: Share): void {
+    share.jobs.push(...this.#queue.take(this.#shareSize));
+    share.takenAt = this.#takenAt = now();
+    this.#shares.add(share);
+    for (const it of this.#shares) it.hasCompany = this.#shares.size > 1;
+    this.#keep(share, this.#processor.nextLength(share.jobs));
     this.#coming = Math.min(Math.max(this.#coming - 1, 0), this.#sharesDue);
   }
 
   /** Gives back all but the first messages of a share. */
-  #keep(share: Job[], count: number): void {
-    for (const job of share.splice(count)) {
+  #keep(share: Share, count: number): void {
+    for (const job of share.jobs.splice(count)) {
       forgetSearch(job);
       this.#queue.giveBack(job);
     }
+    if (share.jobs.length === 0) this.#shares.delete(share);
     this.#changed.ring();
   }
 
-  /** Finishes the first messages of a share. Returns whether the task has more to do. */
-  #finish(share: Job[], count: number): boolean {
-    for (const job of share.splice(0, count)) this.#queue.finish(job);
-    if (count > 0) [this.#isFailing, this.#finishedAt] = [false, now()];
-    const hasParts = share.some((it) => it.endsPart) && !this.#stop.aborted;
-    this.#keep(share, hasParts ? share.length : 0);
+  #noteSpeed(outcomes: Outcome[], ms: number): void {
+    const processed = outcomes.filter((it) => it === "processed").length;
+    this.#fitting = Math.floor(((processed / ms) * (this.#settings.timeoutMs ?? 0)) / 2);
+    if (processed > 0) this.#caution.lastListMs = ms;
+  }
+
+  /**
+   * Returns whether a list has conflicted beside more lists than will run from now on. It then goes back whole, because
+   * its parts would conflict with those of the others again.
+   */
+  #noteConflict({ jobs, takenAt, hasCompany }: Share): boolean {
+    if (!this.#settings.isBulk || !jobs[0]?.hasConflicted || !hasCompany || this.#caution.covers(takenAt)) return false;
+    this.#caution.begin(now());
+    const advice = ": let the handler lock its rows in sorted order, at READ COMMITTED";
+    warnOnce(this.#settings, "lists have conflicted with each other, so fewer run at once for ten minutes", advice);
+    return true;
+  }
+
+  #finish(jobs: Job[]): void {
+    if (jobs.length === 0) return;
+    this.#offsets.finish(jobs.map((it) => this.#queue.finish(it)));
+    const mayBeCured = this.#isFailing || jobs[0] === this.#probe;
+    while (mayBeCured && this.#queue.asideCount > 0) this.#queue.bringBack();
+    [this.#isFailing, this.#finishedAt] = [false, now()];
+    this.#stall.noteProgress();
+  }
+
+  /** Gives back the rest of the share, unless that is the parts of a failed list. Returns whether the task has more to do. */
+  #goesOn(share: Share, goesBackWhole: boolean): boolean {
+    const hasParts = share.jobs.some((it) => it.endsPart) && !goesBackWhole && !this.#halt.aborted;
+    this.#keep(share, hasParts ? share.jobs.length : 0);
     if (hasParts) return true;
     if (this.#sharesDue === 0) return false;
     this.#coming++;
@@ -223,26 +307,41 @@ export class Dispatcher {
     if (!outcomes.includes("not_taken")) return this.#host.considerWorkers(outcomes);
     this.#host.askForFreshPoll(share);
     this.#backpressure = this.#backpressure.then(() => this.#host.considerWorkers(outcomes));
-    return unlessAborted(this.#stop, this.#backpressure);
+    return unlessAborted(this.#halt, this.#backpressure);
   }
 
   /**
-   * The share's first message waits here, so that another key gets the next try. If that succeeds, the error has
-   * concerned only this message, and the others go on.
+   * Sets the share's first message aside, for which the inbox has thrown. The other messages are slowed down only if the
+   * error is news, and may concern them too. An error of class 22 is about this message's values.
    */
-  async #pauseAfterFailure(share: Job[], error: unknown): Promise<void> {
-    this.#isFailing = true;
+  #setAside(share: Share, error: unknown): void {
     this.#keep(share, 1);
+    for (const job of share.jobs.splice(0)) {
+      forgetSearch(job);
+      job.runsAlone = "failed";
+      const isNews = this.#queue.setAside(job);
+      this.#isFailing ||= isNews && !sqlstateOf(error)?.startsWith("22");
+    }
+    this.#retryAt = now() + REPEAT_MS;
     this.#warnOnceASecond(error);
-    await pause(REPEAT_MS, this.#stop);
   }
 
   /** The task has got no permit or no connection. That is no outage if other tasks finish messages, or are in a transaction. */
   async #pauseAfterRefusal(error: unknown): Promise<void> {
     const refusedAt = now();
-    await pause(REPEAT_MS, this.#stop);
+    await pause(REPEAT_MS, this.#halt);
     const othersWork = this.#finishedAt >= refusedAt || this.#transactions > 0;
-    if (!this.#stop.aborted && this.#queue.readyCount > 0 && !othersWork) this.#warnOnceASecond(error);
+    const waiting = this.#queue.oldestReady;
+    if (this.#halt.aborted || !waiting || othersWork) return;
+    const span = new Span(this.#settings.name, waiting.message);
+    span.fail(error);
+    span.end("error");
+    this.#warnOnceASecond(error);
+  }
+
+  #warnOfStall(bound: string): void {
+    const oldest = this.#queue.oldest?.message.headers?.kafka_record;
+    warn(this.#settings, `reading has stopped at the bound of ${bound}, and no message has finished for a lease: the oldest record is ${oldest}`);
   }
 
   #warnOnceASecond(error: unknown): void {
@@ -256,8 +355,8 @@ export class Dispatcher {
   }
 }
 
-function arrivalOf(job: Job): Arrival<Job> {
+function arrivalOf(job: Job, ticket: Ticket): Arrival<Job, Ticket> {
   const { message, args } = job;
   const bytes = payloadBytes(message) + (message.messageKey?.length ?? 0) + String(args.headers).length;
-  return { message: job, keys: keysOf(job), bytes };
+  return { message: job, ticket, keys: keysOf(job), bytes };
 }

@@ -26,6 +26,18 @@ export function sqlstateOf(error: unknown): string | undefined {
 /** Whether the inbox may have refused the message itself, which no redelivery can fix (W16). */
 export const mayBeInvalid = (error: unknown): boolean => /^(22...|42704)$/.test(sqlstateOf(error) ?? "");
 
+/** Whether the error is a serialization failure or a deadlock. */
+export const isConflict = (error: unknown): boolean => /^40(001|P01)$/.test(sqlstateOf(error) ?? "");
+
+const records = new WeakMap<object, unknown>();
+
+/** Lets the Kafka loop's log name the record for which the inbox has thrown, also through processBatch(). */
+export function noteRecord(error: unknown, headers: unknown): void {
+  records.set(Object(error), Object(headers).kafka_record);
+}
+
+export const notedRecord = (error: unknown): unknown => records.get(Object(error));
+
 /** Whether a statement has met a timeout or a conflict, or has lost its connection (W10). */
 export function isInterruption(error: unknown): boolean {
   const sqlstate = sqlstateOf(error);

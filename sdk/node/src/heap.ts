@@ -7,6 +7,10 @@ export class Heap<T extends { readonly number: number }> {
     return this.#items.length;
   }
 
+  get lowest(): T | undefined {
+    return this.#items[0];
+  }
+
   /** Returns the items in no particular order. */
   values(): Iterator<T> {
     return this.#items.values();

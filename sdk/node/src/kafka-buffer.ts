@@ -6,23 +6,29 @@
 
 import type { Message as KafkaRecord } from "@platformatic/kafka" with { "resolution-mode": "import" };
 import type { Stream } from "./kafka-library.js";
+import type { Offsets, Ticket } from "./kafka-offsets.js";
 
 /** Beyond this, the client holds only the rest of one fetch from each broker. */
 const MAX_BYTES = 8 * 2 ** 20;
 
+export interface Fetched {
+  readonly record: KafkaRecord;
+  readonly ticket: Ticket;
+}
+
 export class RecordBuffer {
   readonly #stream: Stream;
   readonly #pollSize: number;
-  readonly #records: KafkaRecord[] = [];
+  readonly #records: Fetched[] = [];
   #bytes = 0;
   /** The client pauses the stream too, during a rebalance, and we must not end that pause. */
   #hasPaused = false;
 
-  constructor(stream: Stream, pollSize: number, onRecord: () => void) {
+  constructor(stream: Stream, pollSize: number, offsets: Offsets, onRecord: () => void) {
     this.#stream = stream;
     this.#pollSize = pollSize;
     stream.on("data", (record) => {
-      this.#records.push(record);
+      this.#records.push({ record, ticket: offsets.read(record) });
       this.#bytes += bytesOf(record);
       if (this.#isFull) this.#pause();
       onRecord();
@@ -30,14 +36,24 @@ export class RecordBuffer {
   }
 
   /** Returns the next records without waiting, so there may be none. */
-  takePoll(): KafkaRecord[] {
+  takePoll(): Fetched[] {
     const poll = this.#records.splice(0, this.#pollSize);
-    for (const record of poll) this.#bytes -= bytesOf(record);
+    for (const { record } of poll) this.#bytes -= bytesOf(record);
     if (this.#hasPaused && !this.#isFull) {
       this.#hasPaused = false;
       this.#stream.resume();
     }
     return poll;
+  }
+
+  /** Moves all records out of the stream's own buffer, even if ours is full. Each read() emits "data". */
+  emptyStream(): void {
+    while (this.#stream.readableLength > 0 && this.#stream.read() !== null);
+  }
+
+  /** Returns the records that are left when the stream has closed. */
+  takeRest(): Fetched[] {
+    return this.#records.splice(0);
   }
 
   get #isFull(): boolean {

@@ -17,6 +17,14 @@ export function isFatal(error: unknown): boolean {
   });
 }
 
+const answers = (error: unknown, pattern: RegExp): boolean => chainOf(error).some((it) => pattern.test(Object(it).apiId));
+
+/** Whether Kafka has removed this member from its group. */
+export const isExpulsion = (error: unknown): boolean => answers(error, /^(UNKNOWN_MEMBER_ID|FENCED_MEMBER_EPOCH)$/);
+
+/** Whether another member has joined with the same groupInstanceId. */
+export const isFenced = (error: unknown): boolean => answers(error, /^FENCED_INSTANCE_ID$/);
+
 /** Joins the texts of the error and its causes, because the client's outer errors say only that something has failed. */
 export function textOf(error: unknown): string {
   return [...new Set(chainOf(error).map((it) => withoutSecrets(String(Object(it).message))))].join(" ");

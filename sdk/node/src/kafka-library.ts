@@ -2,6 +2,7 @@
 
 import type { Channel } from "node:diagnostics_channel";
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
+import type { Place } from "./kafka-offsets.js";
 
 export type Library = typeof Kafka;
 export type Stream = Kafka.MessagesStream<Buffer, Buffer, Buffer, Buffer>;
@@ -34,7 +35,7 @@ export class Internals {
       [kafka, ["assignments", "clearMetadata", "memberId", "topics"]],
       [kafka.topics, ["clear", "trackAll"]],
       [library.MessagesStream?.prototype, ["offsetsCommitted", "offsetsToFetch"]],
-      [library, ["consumerFetchesChannel", "consumerOffsetsChannel", "cooperativeStickyAssigner"]],
+      [library, ["consumerFetchesChannel", "consumerHeartbeatChannel", "consumerOffsetsChannel", "cooperativeStickyAssigner"]],
     ];
     const missing = needed.flatMap(([owner, members]) => members.filter((it) => !(it in Object(owner))));
     if (missing.length > 0) throw unfit(library, `lacks ${missing.join(", ")}`);
@@ -71,16 +72,20 @@ export class Internals {
     this.#kafka.topics.trackAll(...topics);
   }
 
-  owns(topic: string, partition: number): boolean {
-    return this.#kafka.assignments?.some((it) => it.topic === topic && it.partitions.includes(partition)) ?? false;
+  get assignments(): Kafka.GroupAssignment[] {
+    return this.#kafka.assignments ?? [];
   }
 
-  /**
-   * The committed offsets of the member's partitions. After a rebalance, the map is empty until the stream has fetched
-   * them again.
-   */
-  committedOffsets(stream: Stream): ReadonlyMap<string, bigint> {
-    return stream.offsetsCommitted;
+  owns(topic: string, partition: number): boolean {
+    return this.assignments.some((it) => it.topic === topic && it.partitions.includes(partition));
+  }
+
+  /** Returns the committed offset of each of the member's partitions. If it has none, that is where the stream reads on. */
+  startsOf(stream: Stream): [Place, bigint][] {
+    return this.assignments.flatMap(({ topic, partitions }) => partitions.flatMap((partition): [Place, bigint][] => {
+      const start = stream.offsetsCommitted.get(keyOf(topic, partition));
+      return start === undefined ? [] : [[{ topic, partition }, start]];
+    }));
   }
 
   /**
@@ -135,6 +140,14 @@ export function onLostOffset(library: Library, kafka: Kafka.Consumer, report: (t
  */
 export function onFailedLookup(library: Library, kafka: Kafka.Consumer, report: (error: unknown) => void): () => void {
   return onFailure(library.consumerOffsetsChannel, kafka, report);
+}
+
+/**
+ * Reports each failed heartbeat. If the client can cure the error by joining the group again, it does so without a word.
+ * Returns a function that ends the reports.
+ */
+export function onFailedHeartbeat(library: Library, kafka: Kafka.Consumer, report: (error: unknown) => void): () => void {
+  return onFailure(library.consumerHeartbeatChannel, kafka, report);
 }
 
 /** A diagnostic channel has the events of all clients in the process. */

@@ -1,24 +1,24 @@
-// Passes the records of each poll to the inbox, and says when they may be acknowledged (K1).
+// Passes the records of each poll to the inbox, and finishes their tickets when the inbox has them (K1).
 //
 // With `concurrency`, a Dispatcher runs them while the loop reads on. Otherwise each poll goes to processBatch(), and
 // is repeated until the inbox has all its messages.
 
-import type { Message as KafkaRecord } from "@platformatic/kafka" with { "resolution-mode": "import" };
 import { internalsOf, type Consumer } from "./consumer.js";
 import { decisionOf, Postpone } from "./decisions.js";
-import { Dispatcher, REPEAT_MS, type Receipt } from "./dispatcher.js";
-import { kindOf } from "./errors.js";
+import { Dispatcher, REPEAT_MS } from "./dispatcher.js";
+import { kindOf, notedRecord } from "./errors.js";
 import { adviceFor } from "./kafka-advice.js";
+import type { Fetched } from "./kafka-buffer.js";
 import { Messages, placeOf, type Identify } from "./kafka-messages.js";
+import type { Offsets, Ticket } from "./kafka-offsets.js";
 import { warn } from "./log.js";
 import type { Delivery } from "./message.js";
 import type { Settings } from "./policy.js";
 import { MIN_DELAY_MS } from "./processor.js";
 import { pause, unlessAborted } from "./signals.js";
 
-type ReceiptFor = (records: KafkaRecord[]) => Receipt;
-
 export class Polls {
+  readonly offsets: Offsets;
   readonly #consumer: Consumer;
   readonly #settings: Settings;
   readonly #messages: Messages;
@@ -26,29 +26,42 @@ export class Polls {
   readonly #cancelled = new AbortController();
   #isProcessing = false;
 
-  constructor(consumer: Consumer, identify: Identify | undefined, stop: AbortSignal) {
+  /** After `halt`, no further message starts. */
+  constructor(consumer: Consumer, identify: Identify | undefined, offsets: Offsets, halt: AbortSignal) {
     const internals = internalsOf(consumer);
     const { settings, stalled, overridesProcessBatch } = internals;
+    this.offsets = offsets;
     this.#consumer = consumer;
     this.#settings = settings;
     this.#messages = new Messages(identify, settings, stalled);
     // Without concurrency, and at SERIALIZABLE, users rely on the order between keys too. An override of processBatch(),
     // as one that sets a tenant, must see every message.
     const readsOn = settings.concurrency > 1 && settings.isolation !== "serializable" && !overridesProcessBatch;
-    this.#dispatcher = readsOn ? new Dispatcher(internals, stop, this.#warnOfRepeat) : undefined;
+    this.#dispatcher = readsOn ? new Dispatcher(internals, offsets, halt, this.#warnOfRepeat) : undefined;
   }
 
-  /** Runs the dispatcher, if there is one. Resolves after the stop, when its running transactions have ended. */
+  /** Runs the dispatcher, if there is one. Resolves after the halt or end(), when its running transactions have ended. */
   async run(): Promise<void> {
     await this.#dispatcher?.run();
   }
 
+  /** Says that no further poll will come, and waits for the result of run(). */
+  async end(running: Promise<void>): Promise<void> {
+    this.#dispatcher?.end();
+    await running;
+  }
+
   /**
-   * Resolves when the loop may read the next poll. A receipt is called when the inbox has its records, and those of all
-   * earlier receipts. Once `interrupted` is aborted, nothing is repeated, so the caller must not go on behind this poll.
+   * Once `giveUp` is aborted, nothing is repeated. Returns the records that were then not passed on, behind which the
+   * caller must not go on.
    */
-  async deliver(records: KafkaRecord[], receiptFor: ReceiptFor, interrupted: AbortSignal): Promise<void> {
-    await unlessAborted(this.#cancelled.signal, this.#deliver(records, receiptFor, interrupted));
+  async deliver(poll: Fetched[], giveUp: AbortSignal): Promise<Fetched[]> {
+    return (await unlessAborted(this.#cancelled.signal, this.#deliver(poll, giveUp))) ?? [];
+  }
+
+  /** Resolves when the loop may read on, or when the signal is aborted. */
+  async waitForRoom(signal: AbortSignal): Promise<void> {
+    await this.#dispatcher?.waitForRoom(signal);
   }
 
   /** For the shutdown timeout. It gives up the running messages, which use no attempt. */
@@ -60,24 +73,23 @@ export class Polls {
   }
 
   /** If `identify` fails, the records before that one go ahead. The later ones wait, because their keys are unknown. */
-  async #deliver(records: KafkaRecord[], receiptFor: ReceiptFor, interrupted: AbortSignal): Promise<void> {
-    // Without a dispatcher, a poll that has begun still finishes.
-    const giveUp = this.#dispatcher ? interrupted : this.#cancelled.signal;
-    for (let rest = records; ; ) {
-      const { messages, delayMs } = await this.#identifyFirst(rest, giveUp);
-      if (giveUp.aborted) return;
-      if (messages.length > 0) await this.#pass(messages, receiptFor(rest.slice(0, messages.length)), interrupted);
-      if (delayMs === undefined) return;
-      await pause(delayMs, interrupted);
-      if (interrupted.aborted) return;
+  async #deliver(poll: Fetched[], giveUp: AbortSignal): Promise<Fetched[]> {
+    // Without a dispatcher, a poll that has begun still gets its first try.
+    const endIdentifying = this.#dispatcher ? giveUp : this.#cancelled.signal;
+    for (let rest = poll; ; ) {
+      const { messages, delayMs } = await this.#identifyFirst(rest, endIdentifying);
+      const tickets = rest.slice(0, messages.length).map((it) => it.ticket);
+      if (endIdentifying.aborted || (messages.length > 0 && !(await this.#pass(messages, tickets, giveUp)))) return rest;
       rest = rest.slice(messages.length);
+      if (delayMs !== undefined) await pause(delayMs, giveUp);
+      if (rest.length === 0 || giveUp.aborted) return rest;
     }
   }
 
   /** Returns the messages up to the first record for which `identify` fails, and the delay before its next try. */
-  async #identifyFirst(records: KafkaRecord[], giveUp: AbortSignal): Promise<{ messages: Delivery[]; delayMs?: number }> {
+  async #identifyFirst(records: Fetched[], giveUp: AbortSignal): Promise<{ messages: Delivery[]; delayMs?: number }> {
     const messages: Delivery[] = [];
-    for (const record of records) {
+    for (const { record } of records) {
       if (giveUp.aborted) break;
       try {
         messages.push(await this.#messages.of(record));
@@ -90,20 +102,23 @@ export class Polls {
     return { messages };
   }
 
-  async #pass(messages: Delivery[], receipt: Receipt, interrupted: AbortSignal): Promise<void> {
+  /** Returns false if it has given up. */
+  async #pass(messages: Delivery[], tickets: Ticket[], giveUp: AbortSignal): Promise<boolean> {
     if (this.#dispatcher) {
-      this.#dispatcher.addPoll(messages, receipt);
-      return this.#dispatcher.waitForRoom(interrupted);
+      this.#dispatcher.add(messages, tickets);
+      return true;
     }
     do {
       try {
         await this.#processBatch(messages);
-        return receipt();
+        this.offsets.finish(tickets);
+        return true;
       } catch (error) {
         this.#warnOfRepeat(error);
-        await pause(delayAfter(error), interrupted);
+        await pause(delayAfter(error), giveUp);
       }
-    } while (!interrupted.aborted && !this.#cancelled.signal.aborted);
+    } while (!giveUp.aborted && !this.#cancelled.signal.aborted);
+    return false;
   }
 
   async #processBatch(messages: Delivery[]): Promise<void> {
@@ -113,7 +128,8 @@ export class Polls {
 
   /** The log leaves out the error's text, which can quote the payload. */
   readonly #warnOfRepeat = (error: unknown): void => {
-    warn(this.#settings, `the records will be repeated after ${kindOf(error)}${adviceFor(error)}`);
+    const record = notedRecord(error) ? ` (at the record ${notedRecord(error)})` : "";
+    warn(this.#settings, `the records will be repeated after ${kindOf(error)}${adviceFor(error)}${record}`);
   };
 }
 

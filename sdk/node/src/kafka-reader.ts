@@ -1,16 +1,17 @@
-// Reads the topics as a member of the group, and commits the offsets of what the inbox has. "The client" is the
-// Consumer of @platformatic/kafka.
+// Reads the topics as a member of the group, and passes their records on. "The client" is the Consumer of
+// @platformatic/kafka.
 //
 // The client's stream of records ends at most errors. The reader then opens another one, at the committed offsets. It
 // keeps the client itself: if an old one could not leave the group, it would hold its partitions until its session has
 // timed out.
 
 import type * as Kafka from "@platformatic/kafka" with { "resolution-mode": "import" };
-import type { Receipt } from "./dispatcher.js";
 import { assignerFor } from "./kafka-assigner.js";
-import { RecordBuffer } from "./kafka-buffer.js";
-import { connectionAdviceFor, isFatal, textOf } from "./kafka-errors.js";
-import { Internals, keyOf, onFailedLookup, onLostOffset, type Library, type Stream } from "./kafka-library.js";
+import { RecordBuffer, type Fetched } from "./kafka-buffer.js";
+import { Commits } from "./kafka-commits.js";
+import { connectionAdviceFor, isFatal, isFenced, textOf } from "./kafka-errors.js";
+import { Internals, onFailedHeartbeat, onFailedLookup, onLostOffset, type Library, type Stream } from "./kafka-library.js";
+import type { Offsets } from "./kafka-offsets.js";
 import { pollSize, type CheckedOptions } from "./kafka-options.js";
 import type { Polls } from "./kafka-polls.js";
 import { Topics } from "./kafka-topics.js";
@@ -29,9 +30,8 @@ const WIND_DOWN_MS = 5000;
 const [DEFAULT_RETRIES, DEFAULT_RETRY_DELAY_MS] = [3, 1000];
 /** The log gets a line this often while the client goes on retrying. */
 const RETRY_LOG_MS = 5000;
-
-/** The next offset of each partition, by its `keyOf`. */
-type Offsets = Map<string, Kafka.CommitOptionsPartition>;
+/** Two members with one groupInstanceId fence each other at every heartbeat, but the log gets a line only this often. */
+const FENCE_LOG_MS = 30_000;
 
 export class Reader {
   readonly #library: Library;
@@ -42,22 +42,20 @@ export class Reader {
   readonly #polls: Polls;
   readonly #settings: Settings;
   readonly #onFatal: (error: unknown) => void;
-  /** For each partition, the offset behind the last record that the inbox has, until it is committed. */
-  #delivered: Offsets = new Map();
-  /**
-   * With the fallbackMode "latest", the offset at which each partition was first read. If none is committed yet, the
-   * next stream must start there too, because a second "latest" would skip records.
-   */
-  readonly #starts = new Map<string, bigint>();
+  readonly #offsets: Offsets;
+  readonly #commits: Commits;
   readonly #readable = new Bell();
   #stream: Stream | undefined;
   #buffer: RecordBuffer | undefined;
   /** Is aborted when the current stream must end: after an error, or at the stop. */
   #interruption = new AbortController();
+  /** Is aborted when the loop must give up the poll that it has taken. With finishOnStop, the stop does not do that. */
+  #giveUp = new AbortController();
   #upkeep: Promise<void> | undefined;
   /** The broker to which a connection was last opened or closed. */
   #lastAddress = "";
   #retryLoggedAt = -Infinity;
+  #fenceLoggedAt = -Infinity;
 
   constructor(
     library: Library,
@@ -77,6 +75,8 @@ export class Reader {
     this.#polls = polls;
     this.#settings = settings;
     this.#onFatal = onFatal;
+    this.#offsets = polls.offsets;
+    this.#commits = new Commits(kafka, this.#internals, polls.offsets, this.#topics, settings);
     kafka.on("error", this.#onError);
     for (const event of ["client:broker:connect", "client:broker:disconnect"] as const) {
       kafka.on(event, ({ broker }: Kafka.ConnectionPoolEventPayload) => (this.#lastAddress = `${broker.host}:${broker.port}`));
@@ -86,7 +86,8 @@ export class Reader {
     kafka.on("consumer:heartbeat:stalled", ({ lastError }) => this.#onError(lastError ?? new Error("the heartbeats have stalled")));
     kafka.on("consumer:heartbeat:end", () => {
       if (!this.#stream || this.#interruption.signal.aborted) return;
-      this.#upkeep ??= this.#commit().then(() => this.#rejoinIfGrown()).catch(this.#onError).finally(() => (this.#upkeep = undefined));
+      const upkeep = (): Promise<void> => this.#commits.commit().then(() => this.#rejoinIfGrown());
+      this.#upkeep ??= upkeep().catch(this.#onError).finally(() => (this.#upkeep = undefined));
     });
     // If an assignment has a partition that the client's cached metadata lacks, the client throws outside of any call,
     // which ends the process. An assignment comes with a join or with the answer to a heartbeat, so we clear the cache
@@ -97,9 +98,12 @@ export class Reader {
     });
   }
 
-  async run(stop: AbortSignal): Promise<void> {
+  /** At `stop`, it reads no more. At `halt`, it also starts no further message. */
+  async run(stop: AbortSignal, halt: AbortSignal): Promise<void> {
     const listeners = [
-      onAbort(stop, () => this.#interrupt()),
+      onAbort(stop, () => this.#endReading()),
+      onAbort(halt, () => this.#interrupt()),
+      onFailedHeartbeat(this.#library, this.#kafka, (error) => isFenced(error) && this.#warnOfFence()),
       onFailedLookup(this.#library, this.#kafka, this.#onError),
       onLostOffset(this.#library, this.#kafka, (topicId, partition) => {
         const place = `${this.#topics.nameOf(topicId)}-${partition}`;
@@ -108,28 +112,36 @@ export class Reader {
     ];
     const handlersEnded = this.#polls.run();
     while (!stop.aborted) {
-      this.#interruption = new AbortController();
+      [this.#interruption, this.#giveUp] = [new AbortController(), new AbortController()];
       const opened = this.#openStream().catch(this.#onError);
       await unlessAborted(stop, opened);
-      await this.#read(this.#interruption.signal);
+      const givenUp = await this.#read(this.#interruption.signal);
       // If only the stream has failed, the dispatcher goes on. The next stream repeats its records, as duplicates.
-      if (stop.aborted) await handlersEnded;
-      await waitAtMost(WIND_DOWN_MS, Promise.all([opened, this.#upkeep]).then(() => this.#commit()));
-      await this.#closeStream();
+      if (stop.aborted) await this.#polls.end(handlersEnded);
+      await waitAtMost(WIND_DOWN_MS, Promise.all([opened, this.#upkeep]).then(() => this.#commits.commit()));
+      const unread = await this.#closeStream();
+      this.#offsets.drop([...(stop.aborted ? [] : givenUp), ...unread].map((it) => it.ticket));
       await pause(REOPEN_MS, stop);
     }
-    await handlersEnded;
+    await this.#polls.end(handlersEnded);
     for (const withdraw of listeners) withdraw();
     await this.#leave();
   }
 
-  async #read(interrupted: AbortSignal): Promise<void> {
+  /** Returns the records of the last poll that it has given up. */
+  async #read(interrupted: AbortSignal): Promise<Fetched[]> {
     while (!interrupted.aborted) {
-      const delivered = this.#delivered; // #startAnew() may replace it before the poll has finished
-      const records = this.#buffer?.takePoll() ?? [];
-      if (records.length === 0) await this.#readable.wait(Infinity);
-      else await this.#polls.deliver(records, (it) => receiptFor(it, delivered), interrupted);
+      const poll = this.#buffer?.takePoll() ?? [];
+      if (poll.length === 0) {
+        await this.#readable.wait(Infinity);
+        continue;
+      }
+      await unlessAborted(interrupted, this.#commits.startsCommitted);
+      const givenUp = await this.#polls.deliver(poll, this.#giveUp.signal);
+      if (givenUp.length > 0) return givenUp;
+      await this.#polls.waitForRoom(interrupted);
     }
+    return [];
   }
 
   async #openStream(): Promise<void> {
@@ -150,21 +162,18 @@ export class Reader {
 
   #adopt(stream: Stream): void {
     this.#stream = stream.on("error", this.#onError);
-    this.#buffer = new RecordBuffer(stream, pollSize(this.#settings), () => this.#readable.ring());
-    if (this.#fallbackMode === "latest") this.#internals.shareStarts(stream, this.#starts);
+    const buffer = new RecordBuffer(stream, pollSize(this.#settings), this.#offsets, () => this.#readable.ring());
+    this.#buffer = buffer;
+    this.#commits.watch(stream, this.#fallbackMode === "latest", () => buffer.emptyStream());
   }
 
   /**
    * Starts a topic from its beginning, because it was deleted and created again. The client would read the new topic
-   * from its position in the old one, and we would commit offsets of the old one. Both would skip records. We drop the
-   * uncommitted offsets of all topics, so the other topics get some duplicates.
+   * from its position in the old one, and we would commit offsets of the old one. Both would skip records.
    */
   #startAnew(topic: string, partitionCount: number): void {
     warn(this.#settings, `the topic ${topic} was created again`);
-    this.#delivered = new Map();
-    // the old topic may have had more
-    for (let partition = partitionCount; this.#starts.delete(keyOf(topic, partition)); ) partition++;
-    for (let partition = 0; partition < partitionCount; partition++) this.#starts.set(keyOf(topic, partition), 0n);
+    this.#commits.startAnew(topic, partitionCount);
     this.#interrupt();
     // If the topic has fewer partitions now, the stream's next fetch would throw outside of any call.
     this.#stream?.destroy();
@@ -172,38 +181,14 @@ export class Reader {
 
   /**
    * Waits until the stream has closed. It unsubscribes its topics then, which must not happen after the next one has
-   * opened.
+   * opened. Returns the records that the loop has not taken from it.
    */
-  async #closeStream(): Promise<void> {
-    const stream = this.#stream;
+  async #closeStream(): Promise<Fetched[]> {
+    const [stream, buffer] = [this.#stream, this.#buffer];
     this.#stream = this.#buffer = undefined;
+    this.#offsets.revoke(() => true);
     if (stream && !stream.closed) await new Promise<void>((resolve) => stream.destroy().on("close", resolve));
-  }
-
-  /** Never rejects. */
-  async #commit(): Promise<void> {
-    if (this.#dueOffsets().length === 0) return;
-    try {
-      // A commit names its topics, so it would also succeed for a topic that was created again. Fresh metadata shows
-      // that first, and #startAnew() then drops the offsets.
-      await this.#kafka.metadata({ topics: [...this.#topics.names], forceUpdate: true });
-      const due = this.#dueOffsets();
-      if (due.length === 0) return;
-      await this.#kafka.commit({ offsets: due.map(([, it]) => it) });
-      for (const [key, it] of due) if (this.#delivered.get(key) === it) this.#delivered.delete(key);
-    } catch (error) {
-      warn(this.#settings, `cannot commit Kafka's offsets: ${textOf(error)}`);
-    }
-  }
-
-  /**
-   * Returns the offsets to commit. It leaves out a partition that this member no longer owns, and an offset below the
-   * committed one, because either commit could move the partition's offset backwards.
-   */
-  #dueOffsets(): [string, Kafka.CommitOptionsPartition][] {
-    for (const [key, { topic, partition }] of this.#delivered) if (!this.#internals.owns(topic, partition)) this.#delivered.delete(key);
-    const committed = this.#stream && this.#internals.committedOffsets(this.#stream);
-    return [...this.#delivered].filter(([key, it]) => it.offset >= (committed?.get(key) ?? Infinity));
+    return buffer?.takeRest() ?? [];
   }
 
   /**
@@ -254,19 +239,19 @@ export class Reader {
     warn(this.#settings, `cannot read from Kafka: ${textOf(error)}${connectionAdviceFor(error, this.#lastAddress)}`);
   }
 
+  #warnOfFence(): void {
+    if (now() < this.#fenceLoggedAt + FENCE_LOG_MS) return;
+    this.#fenceLoggedAt = now();
+    warn(this.#settings, "Kafka has fenced this member, because another has the same groupInstanceId: give each process its own");
+  }
+
   #interrupt(): void {
+    this.#giveUp.abort();
+    this.#endReading();
+  }
+
+  #endReading(): void {
     this.#interruption.abort();
     this.#readable.ring();
   }
-}
-
-/** The receipt keeps only each partition's next offset, and adds that to `delivered`. */
-function receiptFor(records: Kafka.Message[], delivered: Offsets): Receipt {
-  const offsets: Offsets = new Map();
-  for (const [index, { topic, partition, offset, leaderEpoch }] of records.entries()) {
-    const next = records[index + 1];
-    if (next?.partition === partition && next.topic === topic) continue;
-    offsets.set(keyOf(topic, partition), { topic, partition, offset: offset + 1n, leaderEpoch });
-  }
-  return () => offsets.forEach((it, key) => delivered.set(key, it));
 }

@@ -4,9 +4,11 @@ import { Consumer, internalsOf } from "./consumer.js";
 import { wrongType } from "./errors.js";
 import { loadLibrary } from "./kafka-library.js";
 import type { Identify } from "./kafka-messages.js";
+import { Offsets } from "./kafka-offsets.js";
 import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka-options.js";
 import { Polls } from "./kafka-polls.js";
 import { Reader } from "./kafka-reader.js";
+import { inform, warn } from "./log.js";
 import { listenForSignals, onAbort } from "./signals.js";
 import { after, clearTimeout } from "./time.js";
 
@@ -17,6 +19,11 @@ export interface ConsumeOptions {
   identify?: Identify | undefined;
   /** Stops the call. The default is SIGTERM or Ctrl-C. */
   signal?: AbortSignal | undefined;
+  /**
+   * Finishes all records that the call has read before it resolves, within `shutdownTimeoutMs`, unless an error has ended
+   * it. Set this in a job that stops when it sees its last record. By default, only the running handlers finish.
+   */
+  finishOnStop?: boolean | undefined;
 }
 
 /**
@@ -34,34 +41,48 @@ export async function consume(
   consumer: Consumer,
   options: KafkaOptions,
   topics: readonly string[],
-  { identify, signal }: ConsumeOptions = {},
+  { identify, signal, finishOnStop = false }: ConsumeOptions = {},
 ): Promise<void> {
   if (!(consumer instanceof Consumer)) throw wrongType("the consumer", "a Consumer of sequential-inbox", consumer);
   if (identify !== undefined && typeof identify !== "function") throw wrongType("identify", "a function", identify);
+  if (typeof finishOnStop !== "boolean") throw wrongType("finishOnStop", "a boolean", finishOnStop);
   checkTopics(topics);
   const checked = checkedOptions(options);
   const { settings } = internalsOf(consumer);
   const library = await loadLibrary();
 
+  // At the stop, the loop reads no more. At the halt, it also starts no further message.
   const stop = new AbortController();
-  const polls = new Polls(consumer, identify, stop.signal);
+  const halt = finishOnStop ? new AbortController() : stop;
+  const offsets = new Offsets(checked.fallbackMode === "latest");
+  const polls = new Polls(consumer, identify, offsets, halt.signal);
   const errors: unknown[] = [];
   const fail = (error: unknown): void => {
     errors.push(error);
+    halt.abort();
     stop.abort();
+  };
+  const cancel = (): void => {
+    halt.abort();
+    polls.cancel();
   };
   const reader = new Reader(library, checked, topics, polls, settings, fail);
   let timer: NodeJS.Timeout | undefined;
   onAbort(stop.signal, () => {
-    if (settings.shutdownTimeoutMs !== undefined) timer = after(settings.shutdownTimeoutMs, () => polls.cancel());
+    if (settings.shutdownTimeoutMs !== undefined) timer = after(settings.shutdownTimeoutMs, cancel);
   });
   const given = signal ? { stop: signal, unlisten: () => {} } : listenForSignals(settings.logger);
   const unlisten = onAbort(given.stop, () => stop.abort());
   if (given.stop.aborted) stop.abort();
 
-  await Promise.all([consumer.work(settings.concurrency, stop.signal).catch(fail), reader.run(stop.signal).catch(fail)]);
+  const working = consumer.work(settings.concurrency, stop.signal).catch(fail);
+  await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail)]);
+  halt.abort(); // a task may still be waiting for a permit
   clearTimeout(timer);
   unlisten();
   given.unlisten();
+  const left = offsets.unfinished;
+  if (left > 0 && finishOnStop) warn(settings, `finishOnStop could not finish all records, and leaves some to Kafka: ${left}`);
+  else if (left > 0) inform(settings, `records that were read but not finished are left to Kafka: ${left}`);
   if (errors.length > 0) throw errors[0];
 }

@@ -15,6 +15,13 @@ export function warn({ name, logger }: Settings, text: string): void {
   log(logger, `${name}: ${text}`);
 }
 
+/** Uses the logger's method `info` if it has one. That of `console` would write into the program's own output. */
+export function inform({ name, logger: given }: Settings, text: string): void {
+  const { info } = given as { info?: unknown };
+  const logger = typeof info === "function" && given !== console ? { warn: info.bind(given) } : given;
+  log(logger, `${name}: ${text}`);
+}
+
 const warnings = new WeakMap<Settings, Set<string>>();
 
 /** Logs each text once for a consumer, with its first detail. */

@@ -70,6 +70,8 @@ export interface Job {
   search?: Search;
   /** An outage has failed a list with this job. */
   hasMetOutage?: boolean;
+  /** Its last transaction has met a deadlock or a serialization failure. */
+  hasConflicted?: boolean;
 }
 
 /** The search for the bad message of a failed list. All jobs of that list share it. */

@@ -4,7 +4,7 @@ import type { QueryResultRow } from "pg";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
 import { nextList } from "./bulk.js";
 import { decisionOf, Postpone } from "./decisions.js";
-import { isInterruption, kindOf, mayBeInvalid } from "./errors.js";
+import { isConflict, isInterruption, kindOf, mayBeInvalid, noteRecord } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
 import type { Loan } from "./loan.js";
@@ -90,6 +90,7 @@ export class Processor {
     } catch (error) {
       span.fail(error);
       span.end("error");
+      noteRecord(error, job.message.headers);
       throw error;
     }
   }
@@ -146,6 +147,7 @@ export class Processor {
       const decision = decisionOf(error);
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       span.fail(error);
+      job.hasConflicted = isConflict(error);
       if (isBlameless(error, taken !== undefined)) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
       // Any other error of inbox_take may recur for ever. For a broker's message, we throw it, so that the growing lag
       // shows the problem. A postponement would hide it (W10).
@@ -220,6 +222,7 @@ export class Processor {
     } catch (error) {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
+      for (const job of jobs) job.hasConflicted = isConflict(error);
       if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
       else splitAfterFailure(jobs, error);
       return [];

@@ -1,34 +1,28 @@
 // The messages that a broker's loop has read, but not yet finished (K1). This file knows neither the broker nor the
-// database: it says which messages may run, which polls may be acknowledged, and whether the loop may read on.
+// database: it only says which messages may run.
 //
 // Each message has keys, and waits for its *predecessors*: for each key, the last unfinished message that was read
-// before it. A message is in one of four states:
+// before it. A message is in one of five states:
 //
 // | state | meaning | next state |
 // |---|---|---|
 // | blocked | It has an unfinished predecessor. | ready, or taken together with its predecessors |
 // | ready | It has none. | taken |
-// | taken | A task has it. | finished, or given back to be blocked or ready again |
-// | finished | The inbox has it. The queue keeps only its poll's receipt. | |
+// | taken | A task has it. | finished, set aside, or given back to be blocked or ready again |
+// | set aside | Its transaction has rejected. | ready |
+// | finished | The inbox has it, and the queue forgets it. | |
 //
 // No operation looks at more than the messages that it is given or returns, and their direct successors.
 
 import { Heap } from "./heap.js";
 
 /** What the queue must know about a message. Messages with a common key run one after the other. */
-export interface Arrival<Message> {
+export interface Arrival<Message, Ticket> {
   readonly message: Message;
+  /** What the loop needs to acknowledge the message. */
+  readonly ticket: Ticket;
   readonly keys: readonly string[];
   readonly bytes: number;
-}
-
-/** The loop stops reading while one of these is reached. Its last poll can exceed them. */
-export interface Limits {
-  readonly unfinished: number;
-  /** The size of the unfinished messages. */
-  readonly bytes: number;
-  /** Finished messages that wait behind an unfinished one. After a crash, the broker delivers them all again. */
-  readonly unacknowledged: number;
 }
 
 /** How many messages a share may have. */
@@ -39,47 +33,47 @@ export interface Size {
   readonly most: number;
 }
 
-interface Poll<Receipt> {
-  readonly receipt: Receipt;
-  readonly length: number;
-  unfinished: number;
-}
-
-interface Entry<Message> extends Arrival<Message> {
+interface Entry<Message, Ticket> extends Arrival<Message, Ticket> {
   /** Its place in the order of reading. */
   readonly number: number;
-  readonly poll: Poll<unknown>;
   /** A message that has two keys in common with this one counts twice, here and in `successors`. */
   predecessors: number;
-  readonly successors: Entry<Message>[];
+  readonly successors: Entry<Message, Ticket>[];
   isTaken: boolean;
+  wasSetAside: boolean;
 }
 
-/** A *receipt* is what the broker's loop needs to acknowledge one poll. */
-export class Queue<Message extends object, Receipt> {
-  readonly #limits: Limits;
-  readonly #unfinished = new Map<Message, Entry<Message>>();
-  readonly #ready = new Heap<Entry<Message>>();
+export class Queue<Message extends object, Ticket> {
+  /** In the order of reading. */
+  readonly #unfinished = new Map<Message, Entry<Message, Ticket>>();
+  readonly #ready = new Heap<Entry<Message, Ticket>>();
+  /** In the order in which they were set aside. */
+  readonly #aside: Entry<Message, Ticket>[] = [];
   /** The last unfinished message with each key. */
-  readonly #newest = new Map<string, Entry<Message>>();
-  /** The polls that are not acknowledged, oldest first. */
-  readonly #polls: Poll<Receipt>[] = [];
+  readonly #newest = new Map<string, Entry<Message, Ticket>>();
   #nextNumber = 0;
   #bytes = 0;
   #taken = 0;
-  #unacknowledged = 0;
 
-  constructor(limits: Limits) {
-    this.#limits = limits;
+  get oldest(): Message | undefined {
+    return this.#unfinished.keys().next().value;
   }
 
-  get hasRoom(): boolean {
-    const { unfinished, bytes, unacknowledged } = this.#limits;
-    return this.#unfinished.size < unfinished && this.#bytes < bytes && this.#unacknowledged < unacknowledged;
+  get oldestReady(): Message | undefined {
+    return this.#ready.lowest?.message;
+  }
+
+  /** The size of the unfinished messages. */
+  get bytes(): number {
+    return this.#bytes;
   }
 
   get unfinishedCount(): number {
     return this.#unfinished.size;
+  }
+
+  get asideCount(): number {
+    return this.#aside.length;
   }
 
   get readyCount(): number {
@@ -93,14 +87,13 @@ export class Queue<Message extends object, Receipt> {
   /** Returns whether a share could have so many messages. That does not depend on the order in which they are chosen. */
   canFill(count: number): boolean {
     const ready = this.#ready.values();
-    return choose<Message>({ enough: count, most: count }, () => ready.next().value).length === count;
+    return choose<Message, Ticket>({ enough: count, most: count }, () => ready.next().value).length === count;
   }
 
-  addPoll(arrivals: readonly Arrival<Message>[], receipt: Receipt): void {
-    const poll = { receipt, length: arrivals.length, unfinished: arrivals.length };
-    this.#polls.push(poll);
-    for (const { message, keys, bytes } of arrivals) {
-      const entry: Entry<Message> = { message, keys, bytes, number: this.#nextNumber++, poll, predecessors: 0, successors: [], isTaken: false };
+  add(arrivals: readonly Arrival<Message, Ticket>[]): void {
+    for (const { message, ticket, keys, bytes } of arrivals) {
+      const entry: Entry<Message, Ticket> =
+        { message, ticket, keys, bytes, number: this.#nextNumber++, predecessors: 0, successors: [], isTaken: false, wasSetAside: false };
       for (const key of keys) {
         const previous = this.#newest.get(key);
         previous?.successors.push(entry);
@@ -129,26 +122,35 @@ export class Queue<Message extends object, Receipt> {
     if (entry.predecessors === 0) this.#ready.add(entry);
   }
 
-  finish(message: Message): void {
+  /**
+   * Takes back the first message of a share, which no task gets until bringBack() is called. Returns whether that happens
+   * to it for the first time.
+   */
+  setAside(message: Message): boolean {
+    const entry = this.#untake(message);
+    const isFirstTime = !entry.wasSetAside;
+    entry.wasSetAside = true;
+    this.#aside.push(entry);
+    return isFirstTime;
+  }
+
+  /** Makes the message ready that has been set aside for longest, if there is one. */
+  bringBack(): Message | undefined {
+    const entry = this.#aside.shift();
+    if (entry) this.#ready.add(entry);
+    return entry?.message;
+  }
+
+  finish(message: Message): Ticket {
     const entry = this.#untake(message);
     this.#unfinished.delete(message);
     this.#bytes -= entry.bytes;
-    this.#unacknowledged++;
-    entry.poll.unfinished--;
     for (const key of entry.keys) if (this.#newest.get(key) === entry) this.#newest.delete(key);
     for (const successor of entry.successors) if (--successor.predecessors === 0 && !successor.isTaken) this.#ready.add(successor);
+    return entry.ticket;
   }
 
-  /** Removes the polls before the oldest one with an unfinished message, and returns their receipts in order. */
-  acknowledge(): Receipt[] {
-    let count = 0;
-    while (this.#polls[count]?.unfinished === 0) count++;
-    const polls = this.#polls.splice(0, count);
-    for (const { length } of polls) this.#unacknowledged -= length;
-    return polls.map((it) => it.receipt);
-  }
-
-  #untake(message: Message): Entry<Message> {
+  #untake(message: Message): Entry<Message, Ticket> {
     const entry = this.#unfinished.get(message)!;
     entry.isTaken = false;
     this.#taken--;
@@ -160,10 +162,13 @@ export class Queue<Message extends object, Receipt> {
  * Chooses a ready message, all that wait only for chosen ones, and then the next ready message. A share thus holds as
  * few keys as possible, and leaves the others to other tasks.
  */
-function choose<Message>({ enough, most }: Size, nextReady: () => Entry<Message> | undefined): Entry<Message>[] {
-  const chosen: Entry<Message>[] = [];
-  const followers: Entry<Message>[] = [];
-  const chosenPredecessors = new Map<Entry<Message>, number>();
+function choose<Message, Ticket>(
+  { enough, most }: Size,
+  nextReady: () => Entry<Message, Ticket> | undefined,
+): Entry<Message, Ticket>[] {
+  const chosen: Entry<Message, Ticket>[] = [];
+  const followers: Entry<Message, Ticket>[] = [];
+  const chosenPredecessors = new Map<Entry<Message, Ticket>, number>();
   while (chosen.length < most) {
     const entry = followers.pop() ?? (chosen.length < enough ? nextReady() : undefined);
     if (entry === undefined) break;

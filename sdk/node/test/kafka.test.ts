@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { cp, mkdtemp, realpath, rm, symlink } from "node:fs/promises";
-import { createRequire } from "node:module";
 import { createServer, type AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -11,24 +10,23 @@ import { text } from "node:stream/consumers";
 import { test } from "node:test";
 import { Permanent, Postpone, type Consumer, type Message } from "sequential-inbox";
 import { consume, type Identify, type KafkaOptions } from "sequential-inbox/kafka";
+import { internal } from "./internals.js";
 import { billing, book, column, ledger, memoryLogger, node, pool, until } from "./support.js";
 
-// The package does not export these.
-const internal = createRequire(createRequire(import.meta.url).resolve("sequential-inbox"));
-const [{ Polls }, { pollSize }, { assignerFor }, { Topics }] =
-  ["kafka-polls", "kafka-options", "kafka-assigner", "kafka-topics"].map((it) => internal(`./${it}.js`));
+const [{ Polls }, { Offsets }, { pollSize }, { assignerFor }, { Topics }] =
+  ["kafka-polls", "kafka-offsets", "kafka-options", "kafka-assigner", "kafka-topics"].map(internal);
 
 const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: ["broker.invalid"] };
 const running = new AbortController().signal;
 
 /** `deliver` returns whether all records were acknowledged. */
 function pollsOf(consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } {
-  const polls = new Polls(consumer, identify, running);
+  const offsets = new Offsets(false);
+  const polls = new Polls(consumer, identify, offsets, running);
   return {
     async deliver(records, stop) {
-      const acknowledged: object[] = [];
-      await polls.deliver(records, (part: object[]) => () => acknowledged.push(...part), stop);
-      return acknowledged.length === records.length;
+      await polls.deliver(records.map((it) => ({ record: it, ticket: offsets.read(it) })), stop);
+      return offsets.unfinished === 0;
     },
     cancel: () => polls.cancel(),
   };
