@@ -13,39 +13,39 @@ use std::{
     fmt,
     future::{Ready, pending, ready},
     pin::pin,
+    sync::Arc,
     thread,
     time::Duration,
 };
 
-use futures_util::{
-    StreamExt,
-    future::{join, join3, select},
-};
+use futures_util::future::{join, join3, select};
 pub use rdkafka::ClientConfig;
 use rdkafka::{
     consumer::{Consumer as _, ConsumerContext, DefaultConsumerContext},
-    error::{KafkaError, KafkaResult, RDKafkaErrorCode},
+    error::{KafkaError, KafkaResult},
     message::BorrowedMessage,
 };
 use tokio::{sync::oneshot, time};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{advice::advice_for, context::Client, offsets::Offsets, watch::Watch};
+use self::{advice::advice_for, context::Client, group::Group, poll::next_poll, watch::Watch};
 use crate::{
     consumer::{
         Consumer, Isolation, Pool,
-        dispatch::{Dispatcher, PAUSE},
+        dispatch::{Dispatcher, PAUSE, TICK},
     },
     deadline::DEADLINE,
     error::HandlerError,
+    lock::lock,
     message::Message,
     processing::policy::Policy,
 };
 
 mod advice;
 mod context;
-mod offsets;
+mod group;
+mod poll;
 mod record;
 mod settings;
 mod watch;
@@ -80,6 +80,15 @@ pub struct Kafka<I = fn(&mut Message<'_>) -> Ready<Result<(), HandlerError>>> {
     config: ClientConfig,
     topics: Vec<String>,
     identify: I,
+    finish_on_stop: bool,
+}
+
+/// The two steps in which a call ends. Without `finish_on_stop`, they are one.
+struct Ending {
+    /// The loop reads no more, the workers stop, and the `shutdown_timeout` runs.
+    stop: CancellationToken,
+    /// The loop also starts and repeats nothing.
+    halt: CancellationToken,
 }
 
 impl Kafka {
@@ -91,6 +100,7 @@ impl Kafka {
             config: config.clone(),
             topics: topics.into_iter().map(Into::into).collect(),
             identify: |_| ready(Ok(())),
+            finish_on_stop: false,
         }
     }
 }
@@ -128,17 +138,28 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             config: self.config,
             topics: self.topics,
             identify,
+            finish_on_stop: self.finish_on_stop,
         }
     }
 
-    /// Processes the records, and acknowledges each poll when the inbox has it and all earlier ones. It also runs as
-    /// many [workers](Consumer::work) as the consumer's `concurrency`. It outlasts outages of Kafka and of the database.
+    /// With `true`, the loop finishes all records that it has read before it returns, within the consumer's
+    /// [`shutdown_timeout`](Consumer::shutdown_timeout), unless an error has ended it. Set this in a job that stops when
+    /// it sees its last record. By default, only the running handlers finish.
+    #[must_use]
+    pub fn finish_on_stop(mut self, finish_on_stop: bool) -> Self {
+        self.finish_on_stop = finish_on_stop;
+        self
+    }
+
+    /// Processes the records, and acknowledges each when the inbox has it and all earlier ones of its partition. It
+    /// also runs as many [workers](Consumer::work) as the consumer's `concurrency`. It outlasts outages of Kafka and of
+    /// the database.
     ///
     /// With a [`concurrency`](Consumer::concurrency) above 1, it reads on while earlier messages run, so a slow message
     /// holds back only those with its context or its id. Otherwise, and at SERIALIZABLE, it finishes each poll first.
     ///
     /// When `shutdown` completes, the running handlers finish, but take at most the consumer's
-    /// [`shutdown_timeout`](Consumer::shutdown_timeout). Kafka redelivers the polls that are unfinished.
+    /// [`shutdown_timeout`](Consumer::shutdown_timeout). Kafka redelivers the records that are unfinished.
     ///
     /// # Errors
     ///
@@ -165,20 +186,33 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         shutdown: impl Future,
     ) -> Result<(), Error> {
         let config = settings::complete(&self.config)?;
-        let kafka = context::connect(config, context, &consumer.policy.name)?;
+        let group = Group {
+            consumer: consumer.policy.name.clone(),
+            offsets: Arc::default(),
+            starts_at_end: settings::starts_at_end(&config)?,
+        };
+        let kafka = context::connect(config, context, group)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
 
+        let halt = CancellationToken::new();
+        let stop = match self.finish_on_stop {
+            true => halt.child_token(),
+            false => halt.clone(),
+        };
+        let ending = Ending { stop, halt };
+        let (stop, halt) = (&ending.stop, &ending.halt);
+
         // When one of the three ends, it stops the others.
-        let stop = CancellationToken::new();
         let receiving = async {
-            let result = self.receive(&kafka, consumer, &stop).await;
+            let result = self.receive(&kafka, consumer, &ending).await;
             close(kafka).await;
             result
         };
         let working = async {
             let _guard = stop.clone().drop_guard();
             let workers = consumer.policy.concurrency;
-            consumer.work(workers, stop.cancelled()).await
+            let result = consumer.work(workers, stop.cancelled()).await;
+            result.inspect_err(|_| halt.cancel())
         };
         let waiting = async {
             let _guard = stop.clone().drop_guard();
@@ -193,26 +227,36 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         &self,
         kafka: &Client<impl ConsumerContext + 'static>,
         consumer: &Consumer<P>,
-        stop: &CancellationToken,
+        ending: &Ending,
     ) -> KafkaResult<()> {
-        let policy = &consumer.policy;
+        let (policy, group) = (&consumer.policy, &kafka.context().group);
         // Other consumers keep the order between keys too.
         let reads_on = policy.concurrency > 1 && policy.isolation != Some(Isolation::Serializable);
-        let dispatcher = reads_on.then(|| Dispatcher::new(consumer, stop, warn_of_repeat));
+        let dispatcher = reads_on
+            .then(|| Dispatcher::new(consumer, &group.offsets, &ending.halt, warn_of_repeat));
         // An error of Kafka must outlive the running handlers, also if the shutdown timeout ends them.
         let mut result = Ok(());
         let reading = async {
-            let _guard = stop.clone().drop_guard();
+            let _guard = ending.halt.clone().drop_guard();
             result = self
-                .read(kafka, consumer, dispatcher.as_deref(), stop)
+                .read(kafka, consumer, dispatcher.as_deref(), ending)
                 .await;
         };
         let dispatching = async {
             if let Some(dispatcher) = &dispatcher {
-                dispatcher.run(|it| it.store(kafka)).await;
+                dispatcher.run().await;
             }
         };
-        until_shutdown_timeout(policy, stop, join(reading, dispatching)).await;
+        let storing = async {
+            loop {
+                time::sleep(TICK).await;
+                group.store(kafka);
+            }
+        };
+        let polling = until_shutdown_timeout(policy, &ending.stop, join(reading, dispatching));
+        select(Box::pin(polling), pin!(storing)).await;
+        group.store(kafka);
+        self.log_unfinished(policy, lock(&group.offsets).count_unfinished());
         result
     }
 
@@ -221,36 +265,62 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         &self,
         kafka: &Client<impl ConsumerContext + 'static>,
         consumer: &Consumer<P>,
-        dispatcher: Option<&Dispatcher<P, Offsets>>,
-        stop: &CancellationToken,
+        dispatcher: Option<&Dispatcher<P>>,
+        Ending { stop, halt }: &Ending,
     ) -> KafkaResult<()> {
         let watch = Watch::start(&consumer.policy, &consumer.shared.identifying);
+        let offsets = &kafka.context().group.offsets;
         // A poll fills a list or a batch, but never waits for more records.
-        let poll_size = consumer.policy.batch_size.max(100);
-        let mut polls = kafka.stream().ready_chunks(poll_size);
-        while let Some(Some(poll)) = stop.run_until_cancelled(polls.next()).await {
-            let records = without_errors(poll)?;
+        let full_size = consumer.policy.batch_size.max(100);
+        let (mut stream, mut size) = (kafka.stream(), full_size);
+        while let Some(poll) = stop
+            .run_until_cancelled(next_poll(&mut stream, size, offsets))
+            .await
+        {
+            let (records, mut tickets) = poll?;
             let mut rest = &records[..];
-            while !rest.is_empty() && !stop.is_cancelled() {
+            while !rest.is_empty() && !halt.is_cancelled() {
                 let (messages, delay) = self.identify_first(rest, &consumer.policy, &watch).await;
-                let offsets = Offsets::of(&rest[..messages.len()]);
+                let tickets = Vec::from_iter(tickets.drain(..messages.len()));
                 rest = &rest[messages.len()..];
                 match dispatcher {
                     _ if messages.is_empty() => {}
-                    Some(dispatcher) => dispatcher.add_poll(&messages, offsets),
-                    None if deliver(&messages, consumer, stop).await => offsets.store(kafka),
+                    Some(dispatcher) => dispatcher.add(&messages, tickets),
+                    None if deliver(&messages, consumer, halt).await => {
+                        lock(offsets).finish(tickets)
+                    }
                     None => {}
                 }
                 if let Some(delay) = delay {
-                    stop.run_until_cancelled(time::sleep(delay)).await;
+                    halt.run_until_cancelled(time::sleep(delay)).await;
                 }
             }
             drop(records);
             if let Some(dispatcher) = dispatcher {
-                stop.run_until_cancelled(dispatcher.wait_for_room()).await;
+                let has_room = stop.run_until_cancelled(dispatcher.wait_for_room()).await;
+                size = if has_room == Some(true) { full_size } else { 1 };
             }
         }
+        if let Some(dispatcher) = dispatcher {
+            halt.run_until_cancelled(dispatcher.wait_until_empty())
+                .await;
+        }
         Ok(())
+    }
+
+    fn log_unfinished(&self, policy: &Policy, count: usize) {
+        let consumer = &*policy.name;
+        match count {
+            0 => {}
+            _ if self.finish_on_stop => warn!(
+                consumer,
+                count, "finish_on_stop could not finish all records, and leaves some to Kafka"
+            ),
+            _ => info!(
+                consumer,
+                count, "records that were read but not finished are left to Kafka"
+            ),
+        }
     }
 
     /// Returns the messages up to the first record for which `identify` fails, and the delay before its next try.
@@ -272,15 +342,15 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     }
 }
 
-/// Repeats until the inbox has all messages. Returns `false` if the stop comes first.
+/// Repeats until the inbox has all messages. Returns `false` if the halt comes first.
 async fn deliver<P: Pool>(
     messages: &[Message<'_>],
     consumer: &Consumer<P>,
-    stop: &CancellationToken,
+    halt: &CancellationToken,
 ) -> bool {
     while let Err(error) = consumer.process_batch(messages).await {
         warn_of_repeat(&consumer.policy, &error);
-        if stop.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
+        if halt.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
             return false;
         }
     }
@@ -305,28 +375,6 @@ impl<I> fmt::Debug for Kafka<I> {
             .field("topics", &self.topics)
             .finish_non_exhaustive()
     }
-}
-
-/// Leaves out the errors from which librdkafka recovers by itself. The context has logged them.
-fn without_errors(
-    poll: Vec<KafkaResult<BorrowedMessage<'_>>>,
-) -> KafkaResult<Vec<BorrowedMessage<'_>>> {
-    let mut records = Vec::new();
-    for received in poll {
-        match received {
-            Ok(record) => records.push(record),
-            Err(error @ KafkaError::MessageConsumptionFatal(_)) => return Err(error),
-            // With `auto.offset.reset=error`, librdkafka never fetches that partition again.
-            Err(error @ KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)) => {
-                warn!(
-                    "a partition has no valid offset: compare the group's offsets with the partitions' first ones"
-                );
-                return Err(error);
-            }
-            Err(_) => {}
-        }
-    }
-    Ok(records)
 }
 
 /// Drops the loop if it outlasts the stop by the `shutdown_timeout`.

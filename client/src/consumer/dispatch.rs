@@ -1,7 +1,7 @@
 //! Runs the messages of a broker's loop while the loop reads on, so that a slow one holds back only its own key (K1).
 //!
-//! The loop adds its polls to a [`Queue`]. The dispatcher starts a [`task`] for each *share* that is due, which is one
-//! message, a batch or a list. It also passes finished polls back to the loop, which acknowledges them.
+//! The loop adds its records to a [`Queue`]. The dispatcher starts a [`task`] for each *share* that is due, which is
+//! one message, a batch or a list.
 
 use std::{
     sync::{Arc, Mutex},
@@ -14,11 +14,15 @@ use tokio::{
     time::{self, Instant},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::{
     Consumer, Pool,
+    bounds::{Held, Progress},
+    caution::Caution,
     concurrency::{most_tasks, share_size},
-    queue::{Arrival, Key, Limits, Queue, Size},
+    offsets::{Offsets, Ticket},
+    queue::{Arrival, Key, Number, Queue, Size},
 };
 use crate::{
     error::Error,
@@ -34,11 +38,8 @@ use crate::{
 
 mod task;
 
-const LIMITS: Limits = Limits {
-    unfinished: 5000,
-    bytes: 64 << 20,
-    unacknowledged: 100_000,
-};
+/// How often the dispatcher and the loop look for things that become due only with time, such as a retry.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// The wait before a broker's loop repeats messages.
 pub(crate) const PAUSE: Duration = Duration::from_secs(1);
@@ -47,30 +48,41 @@ pub(crate) const PAUSE: Duration = Duration::from_secs(1);
 /// the CPUs, and would deadlock if they lock rows in no fixed order.
 const LIST_INTERVAL: Duration = Duration::from_millis(20);
 
-/// `R` is a poll's receipt, with which the loop acknowledges it.
-pub(crate) struct Dispatcher<P: Pool, R> {
+pub(crate) struct Dispatcher<P: Pool> {
     consumer: Consumer<P>,
-    stop: CancellationToken,
+    /// Never lock `state` while you hold this lock.
+    offsets: Arc<Mutex<Offsets>>,
+    /// After this, no further transaction starts.
+    halt: CancellationToken,
     /// Logs that messages will be repeated after this error.
     warn: fn(&Policy, &Error),
-    state: Mutex<State<R>>,
+    state: Mutex<State>,
     /// Wakes [`run`](Self::run).
     changed: Notify,
-    /// Wakes [`wait_for_room`](Self::wait_for_room).
+    /// Wakes [`wait_for_room`](Self::wait_for_room) and [`wait_until_empty`](Self::wait_until_empty).
     may_have_room: Notify,
     /// Tasks wait for the workers one after the other. Each wait has a time limit, so waits that ran side by side could
     /// let the loop store faster than the workers drain.
     backpressure: tokio::sync::Mutex<()>,
 }
 
-struct State<R> {
-    queue: Queue<Job<'static>, R>,
+struct State {
+    queue: Queue<Job<'static>, Ticket>,
+    progress: Progress,
+    caution: Caution,
+    /// When each running share was taken, oldest first.
+    starts: Vec<Instant>,
+    /// How many shares were ever taken.
+    takes: u64,
     tasks: usize,
     /// How many of them are on their way to a share that is due, so that no others start for it. This never exceeds the shares
     /// that are due: a task that is still logging in after its share is gone must not hold up the next one.
     coming: usize,
-    /// Whether a transaction has raised an error, and no message has finished since.
+    /// Whether an error may concern all messages, and none has finished since.
     is_failing: bool,
+    /// The last message that `retry_one` has brought back.
+    probe: Option<Number>,
+    retry_at: Instant,
     /// How many messages a bulk handler would finish in half its `timeout`, at its last speed.
     fitting: usize,
     taken_at: Instant,
@@ -78,22 +90,43 @@ struct State<R> {
     next_warning_at: Instant,
 }
 
-impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
+impl State {
+    /// Gives the messages that are set aside one try a second, in turn. In an outage, any other message goes first.
+    fn retry_one(&mut self) {
+        let now = Instant::now();
+        if now >= self.retry_at
+            && !(self.is_failing && self.queue.count_ready() > 0)
+            && let Some(number) = self.queue.bring_back()
+        {
+            (self.probe, self.retry_at) = (Some(number), now + PAUSE);
+        }
+    }
+}
+
+impl<P: Pool> Dispatcher<P> {
     pub(crate) fn new(
         consumer: &Consumer<P>,
-        stop: &CancellationToken,
+        offsets: &Arc<Mutex<Offsets>>,
+        halt: &CancellationToken,
         warn: fn(&Policy, &Error),
     ) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
             consumer: consumer.clone(),
-            stop: stop.clone(),
+            offsets: Arc::clone(offsets),
+            halt: halt.clone(),
             warn,
             state: Mutex::new(State {
-                queue: Queue::new(LIMITS),
+                queue: Queue::new(),
+                progress: Progress::default(),
+                caution: Caution::default(),
+                starts: Vec::new(),
+                takes: 0,
                 tasks: 0,
                 coming: 0,
                 is_failing: false,
+                probe: None,
+                retry_at: now,
                 fitting: 0,
                 taken_at: now,
                 finished_at: now,
@@ -105,60 +138,100 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         })
     }
 
-    pub(crate) fn add_poll(&self, messages: &[Message<'_>], receipt: R) {
+    pub(crate) fn add(&self, messages: &[Message<'_>], tickets: Vec<Ticket>) {
         let jobs = messages.iter().map(|it| self.consumer.job(it).into_owned());
-        let arrivals = Vec::from_iter(jobs.map(arrival_of));
-        lock(&self.state).queue.add_poll(arrivals, receipt);
-        self.changed.notify_one();
+        let arrivals = Vec::from_iter(jobs.zip(tickets).map(arrival_of));
+        self.change(|state| arrivals.into_iter().for_each(|it| state.queue.add(it)));
     }
 
-    /// Waits until the loop may read on.
-    pub(crate) async fn wait_for_room(&self) {
+    /// Waits until the loop may read on. Returns `false` if it may read only one record, at a bound.
+    pub(crate) async fn wait_for_room(&self) -> bool {
         // The loop shares its task with `run`, and in a backlog it never waits for the broker.
         yield_now().await;
-        while !lock(&self.state).queue.has_room() {
+        let start = Instant::now();
+        while self.bound(&lock(&self.state)).is_some() {
+            if lock(&self.state)
+                .progress
+                .may_read_one(start, Instant::now())
+            {
+                return false;
+            }
+            self.may_have_room.notified().await;
+        }
+        true
+    }
+
+    pub(crate) async fn wait_until_empty(&self) {
+        while lock(&self.state).queue.count_unfinished() > 0 {
             self.may_have_room.notified().await;
         }
     }
 
-    /// Starts tasks, and acknowledges the finished polls in order. After the stop, it returns when the running
-    /// transactions have ended. Dropping the future aborts them.
-    pub(crate) async fn run(self: &Arc<Self>, mut acknowledge: impl FnMut(R)) {
+    /// Starts tasks. After the halt, it returns when the running transactions have ended. Dropping the future aborts
+    /// them.
+    pub(crate) async fn run(self: &Arc<Self>) {
         let mut tasks = JoinSet::new();
-        loop {
-            let is_stopped = self.stop.is_cancelled();
-            let is_over = is_stopped && lock(&self.state).tasks == 0;
-            let receipts = lock(&self.state).queue.acknowledge();
-            receipts.into_iter().for_each(&mut acknowledge);
-            if is_over {
-                return;
-            }
+        while !(self.halt.is_cancelled() && lock(&self.state).tasks == 0) {
             self.may_have_room.notify_one();
-
+            self.warn_if_stalled();
             while tasks.try_join_next().is_some() {}
-            let wait = self.start_tasks(&mut tasks);
+            let wait = self.start_tasks(&mut tasks).min(TICK);
             let change = time::timeout(wait, self.changed.notified());
-            if is_stopped {
+            if self.halt.is_cancelled() && lock(&self.state).tasks > 0 {
                 _ = change.await;
             } else {
-                self.stop.run_until_cancelled(change).await;
+                self.halt.run_until_cancelled(change).await;
             }
         }
+    }
+
+    fn bound(&self, state: &State) -> Option<&'static str> {
+        let held = Held {
+            unfinished: state.queue.count_unfinished(),
+            bytes: state.queue.bytes(),
+            unacknowledged: lock(&self.offsets).count_unacknowledged(),
+        };
+        held.bound()
+    }
+
+    fn warn_if_stalled(&self) {
+        let (policy, mut state) = (&self.consumer.policy, lock(&self.state));
+        let bound = self.bound(&state);
+        if state
+            .progress
+            .is_newly_stalled(bound.is_some(), Instant::now(), policy.lease)
+        {
+            let oldest = state.queue.oldest_ticket();
+            let oldest_record = oldest.map(|it| lock(&self.offsets).name_of(it));
+            drop(state);
+            warn!(
+                consumer = policy.name,
+                bound,
+                oldest_record,
+                "reading has stopped at a bound, and no message has finished for a lease"
+            );
+        }
+    }
+
+    /// Changes the state, and lets [`run`](Self::run) look at it.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut lock(&self.state));
+        self.changed.notify_one();
+        result
     }
 
     /// Starts a task for each share that is due and has none. Returns after how long another one can become due.
     fn start_tasks(self: &Arc<Self>, tasks: &mut JoinSet<()>) -> Duration {
         let mut state = lock(&self.state);
+        state.retry_one();
         let due = self.shares_due(&state);
         let free = most_tasks(&self.consumer).saturating_sub(state.tasks);
         let count = due.saturating_sub(state.coming).min(free);
         state.tasks += count;
         state.coming = due.min(state.coming + count);
-        let is_early = due == 0 && state.queue.count_ready() > 0 && !self.stop.is_cancelled();
+        let is_early = due == 0 && state.queue.count_ready() > 0 && !self.halt.is_cancelled();
         let wait = match is_early {
-            true => self
-                .interval(&state)
-                .saturating_sub(state.taken_at.elapsed()),
+            true => self.wait_for_share(&state),
             false => Duration::MAX,
         };
         drop(state);
@@ -172,9 +245,9 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
     }
 
     /// Lists start one at a time. Each start wakes the dispatcher, which then looks at what is left.
-    fn shares_due(&self, state: &State<R>) -> usize {
+    fn shares_due(&self, state: &State) -> usize {
         let ready = state.queue.count_ready();
-        if self.stop.is_cancelled() || state.taken_at.elapsed() < self.interval(state) {
+        if self.halt.is_cancelled() || !self.wait_for_share(state).is_zero() {
             0
         } else if self.consumer.policy.is_bulk || state.is_failing {
             ready.min(1)
@@ -183,22 +256,29 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         }
     }
 
-    /// Returns how long after the last share the next one may start. An outage thus costs one try a second, however
-    /// many keys wait.
-    fn interval(&self, state: &State<R>) -> Duration {
-        let (policy, queue) = (&self.consumer.policy, &state.queue);
-        let long_list = MESSAGES_PER_TASK.min(policy.batch_size);
+    /// Returns how long the next share must wait. An outage thus costs one try a second, however many keys wait.
+    fn wait_for_share(&self, state: &State) -> Duration {
         if state.is_failing {
-            PAUSE
-        } else if policy.is_bulk && queue.count_taken() > 0 && !queue.can_fill(long_list) {
-            LIST_INTERVAL
+            PAUSE.saturating_sub(state.taken_at.elapsed())
+        } else if self.consumer.policy.is_bulk && state.queue.count_taken() > 0 {
+            self.wait_for_list(state)
         } else {
             Duration::ZERO
         }
     }
 
+    /// Returns how long a list must wait before it starts beside the running ones.
+    fn wait_for_list(&self, state: &State) -> Duration {
+        let (queue, batch_size) = (&state.queue, self.consumer.policy.batch_size);
+        let (interval, messages) = match queue.can_fill(MESSAGES_PER_TASK.min(batch_size)) {
+            true => (Duration::ZERO, queue.count_unfinished().min(batch_size)),
+            false => (LIST_INTERVAL.saturating_sub(state.taken_at.elapsed()), 0),
+        };
+        interval.max(state.caution.wait(&state.starts, messages, Instant::now()))
+    }
+
     /// Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that.
-    fn share_size(&self, state: &State<R>) -> Size {
+    fn share_size(&self, state: &State) -> Size {
         let consumer = &self.consumer;
         let mut per_task = state
             .queue
@@ -221,9 +301,9 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
     }
 }
 
-fn arrival_of(job: Job<'static>) -> Arrival<Job<'static>> {
+fn arrival_of((job, ticket): (Job<'static>, Ticket)) -> Arrival<Job<'static>, Ticket> {
     let message = &job.message;
-    let mut keys = vec![Key::Id(message.id.to_string())];
+    let mut keys = Vec::from_iter(job.id().map(|it| Key::Id(it.to_owned())));
     keys.extend(job.context().map(|it| Key::Context(it.to_owned())));
     let headers = message.headers.as_object().into_iter().flatten();
     let headers = headers.map(|(name, value)| name.len() + value.as_str().map_or(0, str::len));
@@ -232,5 +312,6 @@ fn arrival_of(job: Job<'static>) -> Arrival<Job<'static>> {
         bytes: message.payload.len() + key.len() + headers.sum::<usize>(),
         keys,
         message: job,
+        ticket,
     }
 }

@@ -1,19 +1,23 @@
 //! The messages that a broker's loop has read, but not yet finished (K1). This file knows neither the broker nor the
-//! database: it says which messages may run, which polls may be acknowledged, and whether the loop may read on.
+//! database: it only says which messages may run.
 //!
 //! Messages are numbered in the order of reading. Each waits for its *predecessors*: the last unfinished message with
-//! the same id, and that with the same context. A message is in one of four states:
+//! the same id, and that with the same context. A message is in one of five states:
 //!
 //! | state | meaning | next state |
 //! |---|---|---|
 //! | blocked | It has an unfinished predecessor. | ready, or taken together with its predecessors |
 //! | ready | It has none. | taken |
-//! | taken | A task has it. | finished, or given back to be blocked or ready again |
-//! | finished | The inbox has it. The queue keeps only its poll's receipt. | |
+//! | taken | A task has it. | finished, set aside, or given back to be blocked or ready again |
+//! | set aside | Its transaction has raised an error. | ready |
+//! | finished | The inbox has it, and the queue forgets it. | |
 //!
 //! No operation looks at more than the messages that it is given or returns, and their direct successors.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    mem,
+};
 
 /// A message's place in the order of reading.
 pub(super) type Number = usize;
@@ -27,20 +31,11 @@ pub(super) enum Key {
 }
 
 /// What the queue must know about a message.
-pub(super) struct Arrival<M> {
+pub(super) struct Arrival<M, T> {
     pub(super) message: M,
+    pub(super) ticket: T,
     pub(super) keys: Vec<Key>,
     pub(super) bytes: usize,
-}
-
-/// The loop stops reading while one of these is reached. Its last poll can exceed them.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) unfinished: usize,
-    /// Of the unfinished messages.
-    pub(super) bytes: usize,
-    /// Finished messages that wait behind an unfinished one. After a crash, the broker delivers them all again.
-    pub(super) unacknowledged: usize,
 }
 
 /// How many messages a share may have.
@@ -52,25 +47,25 @@ pub(super) struct Size {
     pub(super) most: usize,
 }
 
-/// A queue of messages `M`. A *receipt* `R` is what the broker needs to acknowledge one poll.
-pub(super) struct Queue<M, R> {
-    limits: Limits,
-    unfinished: BTreeMap<Number, Entry<M>>,
+/// A queue of messages `M`. A *ticket* `T` is what the loop needs to acknowledge one.
+pub(super) struct Queue<M, T> {
+    unfinished: BTreeMap<Number, Entry<M, T>>,
     ready: BTreeSet<Number>,
+    /// In the order in which they were set aside.
+    aside: VecDeque<Number>,
     /// The last unfinished message with each key.
     newest: HashMap<Key, Number>,
-    /// The receipt of each unacknowledged poll, with the number that follows its last message.
-    polls: VecDeque<(Number, R)>,
     bytes: usize,
     taken: usize,
-    /// How many messages were ever added, and acknowledged.
+    /// How many messages were ever added.
     added: usize,
-    acknowledged: usize,
 }
 
-struct Entry<M> {
+struct Entry<M, T> {
     /// `None` while a task has it.
     message: Option<M>,
+    ticket: T,
+    was_set_aside: bool,
     keys: Vec<Key>,
     bytes: usize,
     /// A message that has both keys in common with this one counts twice, here and in `successors`.
@@ -78,26 +73,34 @@ struct Entry<M> {
     successors: Vec<Number>,
 }
 
-impl<M, R> Queue<M, R> {
-    pub(super) fn new(limits: Limits) -> Self {
+impl<M, T> Queue<M, T> {
+    pub(super) fn new() -> Self {
         Self {
-            limits,
             unfinished: BTreeMap::new(),
             ready: BTreeSet::new(),
+            aside: VecDeque::new(),
             newest: HashMap::new(),
-            polls: VecDeque::new(),
             bytes: 0,
             taken: 0,
             added: 0,
-            acknowledged: 0,
         }
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        let unacknowledged = self.added - self.acknowledged - self.unfinished.len();
-        self.unfinished.len() < self.limits.unfinished
-            && self.bytes < self.limits.bytes
-            && unacknowledged < self.limits.unacknowledged
+    pub(super) fn oldest_ticket(&self) -> Option<&T> {
+        self.unfinished.values().next().map(|it| &it.ticket)
+    }
+
+    pub(super) fn oldest_ready(&self) -> Option<&M> {
+        self.unfinished.get(self.ready.first()?)?.message.as_ref()
+    }
+
+    pub(super) fn is_newest(&self, number: Number) -> bool {
+        number + 1 == self.added
+    }
+
+    /// Returns the size of the unfinished messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn count_unfinished(&self) -> usize {
@@ -121,12 +124,7 @@ impl<M, R> Queue<M, R> {
         self.choose(size).len() == count
     }
 
-    pub(super) fn add_poll(&mut self, arrivals: impl IntoIterator<Item = Arrival<M>>, receipt: R) {
-        arrivals.into_iter().for_each(|it| self.add(it));
-        self.polls.push_back((self.added, receipt));
-    }
-
-    fn add(&mut self, arrival: Arrival<M>) {
+    pub(super) fn add(&mut self, arrival: Arrival<M, T>) {
         let number = self.added;
         let mut predecessors = 0;
         for key in &arrival.keys {
@@ -143,6 +141,8 @@ impl<M, R> Queue<M, R> {
         self.bytes += arrival.bytes;
         let entry = Entry {
             message: Some(arrival.message),
+            ticket: arrival.ticket,
+            was_set_aside: false,
             keys: arrival.keys,
             bytes: arrival.bytes,
             predecessors,
@@ -197,10 +197,27 @@ impl<M, R> Queue<M, R> {
         }
     }
 
-    pub(super) fn finish(&mut self, number: Number) {
-        let Some(entry) = self.unfinished.remove(&number) else {
-            return;
+    /// Takes back the first message of a share, which no task gets until `bring_back` is called. Returns whether that
+    /// happens to it for the first time.
+    pub(super) fn set_aside(&mut self, number: Number, message: M) -> bool {
+        let Some(entry) = self.unfinished.get_mut(&number) else {
+            return false;
         };
+        entry.message = Some(message);
+        self.taken -= 1;
+        self.aside.push_back(number);
+        !mem::replace(&mut entry.was_set_aside, true)
+    }
+
+    /// Makes the message ready that has been set aside for longest, if there is one.
+    pub(super) fn bring_back(&mut self) -> Option<Number> {
+        let number = self.aside.pop_front()?;
+        self.ready.insert(number);
+        Some(number)
+    }
+
+    pub(super) fn finish(&mut self, number: Number) -> Option<T> {
+        let entry = self.unfinished.remove(&number)?;
         self.taken -= 1;
         self.bytes -= entry.bytes;
         for key in &entry.keys {
@@ -216,17 +233,7 @@ impl<M, R> Queue<M, R> {
                 }
             }
         }
-    }
-
-    /// Removes the polls that end before the oldest unfinished message, and returns their receipts in order.
-    pub(super) fn acknowledge(&mut self) -> Vec<R> {
-        let oldest = self.unfinished.keys().next().copied().unwrap_or(self.added);
-        let mut receipts = Vec::new();
-        while let Some((end, receipt)) = self.polls.pop_front_if(|(end, _)| *end <= oldest) {
-            self.acknowledged = end;
-            receipts.push(receipt);
-        }
-        receipts
+        Some(entry.ticket)
     }
 }
 

@@ -1,4 +1,5 @@
-//! Logs what librdkafka reports, and passes its callbacks on to the application's context.
+//! Logs what librdkafka reports, and passes its callbacks on: a rebalance to [`Group`], and the others to the
+//! application's context.
 //!
 //! rdkafka writes to the crate `log`, which many services never set up. Its feature `tracing` would cure that, but would
 //! also move the logs of the application's own producers and consumers.
@@ -9,16 +10,18 @@ use rdkafka::{
     ClientConfig, ClientContext, TopicPartitionList,
     client::OAuthToken,
     config::RDKafkaLogLevel as Level,
-    consumer::{ConsumerContext, StreamConsumer},
+    consumer::{BaseConsumer, ConsumerContext, Rebalance, StreamConsumer},
     error::{KafkaError, KafkaResult},
 };
 use tracing::{debug, warn};
+
+use super::group::Group;
 
 pub(super) type Client<C> = StreamConsumer<Logging<C>>;
 
 pub(super) struct Logging<C> {
     inner: C,
-    consumer: String,
+    pub(super) group: Group,
     /// Whether the application has a logger for rdkafka's own warnings. If so, we do not log them a second time.
     is_rdkafka_heard: bool,
     /// The least severe level that the application's context gets.
@@ -28,7 +31,7 @@ pub(super) struct Logging<C> {
 pub(super) fn connect<C: ConsumerContext + 'static>(
     mut config: ClientConfig,
     inner: C,
-    consumer: &str,
+    group: Group,
 ) -> KafkaResult<Client<C>> {
     // rdkafka chooses the level `Error` if no logger of the crate `log` wants its warnings. At that level, librdkafka
     // would not even report that it has skipped records, so the level is raised below.
@@ -42,7 +45,7 @@ pub(super) fn connect<C: ConsumerContext + 'static>(
     }
     config.create_with_context(Logging {
         inner,
-        consumer: consumer.to_owned(),
+        group,
         is_rdkafka_heard: !is_unheard(&ClientConfig::new()),
         inner_level,
     })
@@ -57,7 +60,7 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     const ENABLE_REFRESH_OAUTH_TOKEN: bool = C::ENABLE_REFRESH_OAUTH_TOKEN;
 
     fn log(&self, level: Level, facility: &str, text: &str) {
-        let consumer = &*self.consumer;
+        let consumer = &*self.group.consumer;
         match level {
             // A broker closes the connection of a client that lacks TLS or a login. librdkafka does not report that as
             // an error, and the error that follows only says that all brokers are down. This line is the only clue.
@@ -81,7 +84,7 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     /// Logs the error with its reason, which names the address or the topic. The Kafka loop gets the same error from
     /// its poll, but without the reason.
     fn error(&self, error: KafkaError, reason: &str) {
-        warn!(consumer = self.consumer, %error, reason, "Kafka has reported an error");
+        warn!(consumer = self.group.consumer, %error, reason, "Kafka has reported an error");
         self.inner.error(error, reason);
     }
 
@@ -97,6 +100,10 @@ impl<C: ClientContext> ClientContext for Logging<C> {
 /// The callbacks of a rebalance cannot be passed on to the application's context. They expect a consumer whose context
 /// has their own type, and our consumer's context is `Logging`.
 impl<C: ConsumerContext> ConsumerContext for Logging<C> {
+    fn pre_rebalance(&self, kafka: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
+        self.group.before_rebalance(kafka, rebalance);
+    }
+
     fn commit_callback(&self, result: KafkaResult<()>, offsets: &TopicPartitionList) {
         self.inner.commit_callback(result, offsets);
     }

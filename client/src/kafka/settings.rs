@@ -15,7 +15,7 @@ const DEFAULTS: [(&str, &str); 3] = [
 ];
 
 const NO_COMMITS: &str =
-    "no offset would ever be committed. Only those of finished polls are, so auto-commit is safe";
+    "no offset would ever be committed. Only those of finished records are, so auto-commit is safe";
 
 /// The settings that the Kafka loop refuses: the name, the value as librdkafka prints it, and the reason.
 const REFUSED: [(&str, &str, &str); 4] = [
@@ -61,6 +61,12 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
         return Err(KafkaError::ClientCreation(reason.into()).into());
     }
     Ok(config)
+}
+
+/// Returns whether a partition without an offset starts at its end. librdkafka prints `latest` as `largest`.
+pub(super) fn starts_at_end(config: &ClientConfig) -> Result<bool, Error> {
+    let reset = config.create_native_config()?.get("auto.offset.reset")?;
+    Ok(reset.trim_end_matches('\0') == "largest")
 }
 
 /// Removes the value from the error about a setting that rdkafka has refused. The value can be a password, for example

@@ -53,8 +53,7 @@ impl<'m, D: Driver> Invoker<'_, 'm, D> {
 }
 
 /// Runs a handler for these messages. It fails without starting the handler if an earlier one is still running for one
-/// of them (W21). A panic and the `timeout` become errors. If a handler of polled messages outlives its lease, that is
-/// logged.
+/// of them (W21). A panic and the `timeout` become errors. If the handler outlives the `lease`, that is logged.
 pub(crate) async fn supervise(
     policy: &Policy,
     shared: &Shared,
@@ -71,13 +70,11 @@ pub(crate) async fn supervise(
         .map(|result| result.unwrap_or_else(|panic| Err(text_of_panic(&*panic).into())));
     let watched = async {
         let mut handler = pin!(handler);
-        if messages[0].is_leased {
-            if let Ok(result) = time::timeout(policy.lease, &mut handler).await {
-                return result;
-            }
-            let (consumer, count, id) = (&*policy.name, messages.len(), &*messages[0].id);
-            warn!(consumer, count, id, "the handler has outlived its lease");
+        if let Ok(result) = time::timeout(policy.lease, &mut handler).await {
+            return result;
         }
+        let (consumer, count, id) = (&*policy.name, messages.len(), &*messages[0].id);
+        warn!(consumer, count, id, "the handler has outlived its lease");
         handler.await
     };
     match policy.timeout {

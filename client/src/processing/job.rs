@@ -17,6 +17,8 @@ pub(crate) struct Job<'m> {
     pub(crate) runs_alone: Option<Alone>,
     /// Whether the connection was lost while its handler ran by itself.
     pub(crate) has_lost_connection: bool,
+    /// Whether the last transaction that began with it has met a deadlock or a serialization failure.
+    pub(crate) has_conflicted: bool,
     pub(crate) marks: Marks,
 }
 
@@ -43,6 +45,7 @@ impl<'m> Job<'m> {
             is_leased,
             runs_alone: None,
             has_lost_connection: false,
+            has_conflicted: false,
             marks: Marks::default(),
         }
     }
@@ -68,8 +71,14 @@ impl<'m> Job<'m> {
             is_ordered: self.is_ordered,
             runs_alone: self.runs_alone,
             has_lost_connection: self.has_lost_connection,
+            has_conflicted: self.has_conflicted,
             marks: self.marks,
         }
+    }
+
+    /// Returns `None` for a message without an id, which has no id in common with another such message.
+    pub(crate) fn id(&self) -> Option<&str> {
+        Some(&*self.message.id).filter(|it| !it.is_empty())
     }
 
     /// Returns the context by which the inbox orders the message.

@@ -8,6 +8,7 @@ use std::{mem, panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use tokio::time::{self, Instant};
+use tracing::warn;
 
 use super::{Dispatcher, PAUSE, State};
 use crate::{
@@ -19,8 +20,14 @@ use crate::{
     error::Error,
     lock::lock,
     processing::{
-        connection::Slot, handler::text_of_panic, job::Job, marks::Marks, permits::Caller,
+        connection::Slot,
+        failure::Failure,
+        handler::text_of_panic,
+        job::{Alone, Job},
+        marks::Marks,
+        permits::Caller,
         processor::next_length,
+        telemetry::Observation,
     },
 };
 
@@ -29,22 +36,28 @@ use crate::{
 struct Share {
     numbers: Vec<Number>,
     jobs: Vec<Job<'static>>,
+    /// `None` between two shares.
+    taken_at: Option<Instant>,
+    /// If no other share was running when this one was taken, the value of `State::takes` at that time.
+    alone_at_take: Option<u64>,
 }
 
-impl<R> State<R> {
+impl State {
     /// Gives back all but the first messages of a share.
     fn keep(&mut self, share: &mut Share, count: usize) {
-        if count >= share.jobs.len() {
-            return;
-        }
+        let count = count.min(share.jobs.len());
         for (number, mut job) in share.numbers.drain(count..).zip(share.jobs.drain(count..)) {
             job.marks = Marks::default();
             self.queue.give_back(number, job);
         }
+        let ended = share.taken_at.take_if(|_| count == 0);
+        if let Some(place) = self.starts.iter().position(|&it| Some(it) == ended) {
+            self.starts.remove(place);
+        }
     }
 }
 
-impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
+impl<P: Pool> Dispatcher<P> {
     pub(super) async fn run_task(self: Arc<Self>) {
         // The share outlives the work, so that no error or panic, such as one in a hook of the pool, can lose it.
         let mut share = Share::default();
@@ -56,7 +69,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         });
         match result {
             Ok(()) => {}
-            Err(Interruption::Failed(error)) => self.pause_after_failure(&mut share, &error).await,
+            Err(Interruption::Failed(error)) => self.set_aside(&mut share, &error),
             Err(Interruption::NoConnection(error)) => {
                 self.pause_after_refusal(&mut share, &error).await;
             }
@@ -76,7 +89,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         loop {
             // The connection comes before the share, so that a slow login or a full server holds up no message.
             let connecting = connect_with_permit(&caller, &mut processor.slot);
-            let Some(permit) = self.stop.run_until_cancelled(connecting).await else {
+            let Some(permit) = self.halt.run_until_cancelled(connecting).await else {
                 return Ok(());
             };
             let permit = permit.map_err(Interruption::NoConnection)?;
@@ -92,6 +105,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
                 .inspect_err(|error| permit.note(Some(error)))
                 .map_err(Interruption::Failed)?;
             self.note_speed(&outcomes, start.elapsed());
+            let goes_back_whole = self.note_conflict(share);
             // A batch or a list also fails without an error in an outage.
             if !outcomes.is_empty() {
                 permit.note(None);
@@ -104,7 +118,7 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
 
             self.yield_to_workers(&share.jobs, &outcomes, &mut processor.slot)
                 .await;
-            if !self.finish(share, outcomes.len()) {
+            if !self.finish(share, outcomes.len(), goes_back_whole) {
                 return Ok(());
             }
         }
@@ -118,7 +132,10 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             }
             let taken = state.queue.take(self.share_size(state));
             (share.numbers, share.jobs) = taken.into_iter().unzip();
-            state.taken_at = Instant::now();
+            (state.taken_at, state.takes) = (Instant::now(), state.takes + 1);
+            share.taken_at = Some(state.taken_at);
+            share.alone_at_take = state.starts.is_empty().then_some(state.takes);
+            state.starts.push(state.taken_at);
             let length = next_length(&self.consumer.policy, &self.consumer.size, &share.jobs);
             state.keep(share, length);
             state.coming = state.coming.saturating_sub(1).min(self.shares_due(state));
@@ -128,22 +145,58 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
 
     fn note_speed(&self, outcomes: &[Outcome], took: Duration) {
         let policy = &self.consumer.policy;
-        if let Some(timeout) = policy.timeout.filter(|_| policy.is_bulk) {
-            let processed = outcomes.iter().filter(|&&it| it == Outcome::Processed);
-            let fitting = processed.count() as f64 * timeout.div_duration_f64(took) / 2.0;
-            lock(&self.state).fitting = fitting as usize;
+        if !policy.is_bulk {
+            return;
+        }
+        let processed = outcomes.iter().filter(|&&it| it == Outcome::Processed);
+        let (processed, mut state) = (processed.count(), lock(&self.state));
+        if let Some(timeout) = policy.timeout {
+            state.fitting = (processed as f64 * timeout.div_duration_f64(took) / 2.0) as usize;
+        }
+        if processed > 0 {
+            state.caution.last_list = took;
         }
     }
 
+    /// Returns whether a list has conflicted beside more lists than will run from now on. It then goes back whole,
+    /// because its parts would conflict with those of the others again.
+    fn note_conflict(&self, share: &mut Share) -> bool {
+        let (policy, first) = (&self.consumer.policy, share.jobs.first_mut());
+        if !(policy.is_bulk && first.is_some_and(|it| mem::take(&mut it.has_conflicted))) {
+            return false;
+        }
+        let mut state = lock(&self.state);
+        let was_alone = share.alone_at_take == Some(state.takes);
+        if was_alone || share.taken_at.is_some_and(|it| state.caution.covers(it)) {
+            return false;
+        }
+        let is_first = state.caution.begin(Instant::now());
+        drop(state);
+        if is_first {
+            warn!(
+                consumer = policy.name,
+                advice = "let the handler lock its rows in sorted order, at READ COMMITTED",
+                "lists have conflicted with each other, so fewer run at once for ten minutes"
+            );
+        }
+        true
+    }
+
     /// Finishes the first messages of the share. Returns whether the task has more to do.
-    fn finish(&self, share: &mut Share, count: usize) -> bool {
+    fn finish(&self, share: &mut Share, count: usize, goes_back_whole: bool) -> bool {
         share.jobs.drain(..count);
         self.change(|state| {
-            for number in share.numbers.drain(..count) {
-                state.queue.finish(number);
+            if let Some(&first) = share.numbers[..count].first() {
+                let may_be_cured = state.is_failing || state.probe == Some(first);
+                while may_be_cured && state.queue.bring_back().is_some() {}
                 (state.is_failing, state.finished_at) = (false, Instant::now());
+                if !state.queue.is_newest(first) {
+                    state.progress.note(state.finished_at);
+                }
             }
-            if share.jobs.iter().any(|it| it.marks.ends_part) {
+            let numbers = share.numbers.drain(..count);
+            lock(&self.offsets).finish(numbers.filter_map(|it| state.queue.finish(it)));
+            if !goes_back_whole && share.jobs.iter().any(|it| it.marks.ends_part) {
                 return true;
             }
             state.keep(share, 0);
@@ -178,32 +231,41 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
         });
         if waiting.as_mut().now_or_never().is_none() {
             slot.release();
-            self.stop.run_until_cancelled(waiting).await;
+            self.halt.run_until_cancelled(waiting).await;
         }
     }
 
-    /// The share's first message waits here, so that another key gets the next try. If that succeeds, the error has
-    /// concerned only this message, and the others go on.
-    async fn pause_after_failure(&self, share: &mut Share, error: &Error) {
+    /// Sets the share's first message aside, for which the inbox has raised. The other messages are slowed down only if
+    /// the error is news, and may concern them too. An error of class 22 is about this message's values.
+    fn set_aside(&self, share: &mut Share, error: &Error) {
         self.change(|state| {
-            state.is_failing = true;
             state.keep(share, 1);
+            let mut is_news = true;
+            if let Some((number, mut job)) = share.numbers.pop().zip(share.jobs.pop()) {
+                job.marks = Marks::default();
+                job.runs_alone.get_or_insert(Alone::Failed);
+                is_news = state.queue.set_aside(number, job);
+            }
+            state.is_failing |= is_news && !error.sqlstate().is_some_and(|it| it.starts_with("22"));
+            state.retry_at = Instant::now() + PAUSE;
         });
         self.warn_once_a_second(error);
-        self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
     }
 
-    /// A refusal is worth a warning only if no other task is at work, or has just finished a message.
+    /// A refusal counts as an error only if no other task is at work, or has just finished a message.
     async fn pause_after_refusal(&self, share: &mut Share, error: &Error) {
         self.change(|state| state.keep(share, 0));
-        let paused = self.stop.run_until_cancelled(time::sleep(PAUSE)).await;
-        let is_stuck = |state: &State<R>| {
-            let queue = &state.queue;
-            queue.count_ready() > 0
-                && queue.count_taken() == 0
-                && state.finished_at.elapsed() >= PAUSE
-        };
-        if paused.is_some() && is_stuck(&lock(&self.state)) {
+        let paused = self.halt.run_until_cancelled(time::sleep(PAUSE)).await;
+        let state = lock(&self.state);
+        let is_stuck = state.queue.count_taken() == 0 && state.finished_at.elapsed() >= PAUSE;
+        let waiting = state
+            .queue
+            .oldest_ready()
+            .filter(|_| paused.is_some() && is_stuck);
+        let attempt = waiting.map(|it| Observation::start(&self.consumer.policy, &it.delivery()));
+        drop(state);
+        if let Some(attempt) = attempt {
+            attempt.end(None, Some(&Failure::of(error)));
             self.warn_once_a_second(error);
         }
     }
@@ -215,12 +277,5 @@ impl<P: Pool, R: Send + 'static> Dispatcher<P, R> {
             drop(state);
             (self.warn)(&self.consumer.policy, error);
         }
-    }
-
-    /// Changes the state, and lets the dispatcher look at it.
-    fn change<T>(&self, change: impl FnOnce(&mut State<R>) -> T) -> T {
-        let result = change(&mut lock(&self.state));
-        self.changed.notify_one();
-        result
     }
 }

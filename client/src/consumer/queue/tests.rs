@@ -1,34 +1,28 @@
 //! Compares the queue with a model that looks at all messages, while tasks take, finish and give back at random.
 
-use std::mem;
-
 use fastrand::Rng;
 
 use super::*;
 
-const LIMITS: Limits = Limits {
-    unfinished: 30,
-    bytes: 400,
-    unacknowledged: 60,
-};
 const TASKS: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum State {
     Waiting,
     TakenBy(usize),
+    Aside,
     Finished,
 }
 
-/// A message is its own number, and a receipt is the number that follows its poll.
+/// A message is its own number, and so is its ticket.
 struct World {
     random: Rng,
     queue: Queue<Number, Number>,
     /// The keys, the bytes and the state of each message that was read.
     model: Vec<(Vec<Key>, usize, State)>,
     shares: [VecDeque<Number>; TASKS],
-    unacknowledged_polls: VecDeque<Number>,
-    acknowledged: Number,
+    aside: VecDeque<Number>,
+    ever_set_aside: BTreeSet<Number>,
     contexts: usize,
     ids: usize,
 }
@@ -40,16 +34,16 @@ impl World {
             contexts: [1, 3, 100][random.usize(..3)],
             ids: [10, 1000][random.usize(..2)],
             random,
-            queue: Queue::new(LIMITS),
+            queue: Queue::new(),
             model: Vec::new(),
             shares: Default::default(),
-            unacknowledged_polls: VecDeque::new(),
-            acknowledged: 0,
+            aside: VecDeque::new(),
+            ever_set_aside: BTreeSet::new(),
         }
     }
 
     fn unfinished(&self) -> impl Iterator<Item = Number> {
-        (self.acknowledged..self.model.len()).filter(|&it| self.model[it].2 != State::Finished)
+        (0..self.model.len()).filter(|&it| self.model[it].2 != State::Finished)
     }
 
     /// Whether all earlier messages with one of its keys are finished, or in this state.
@@ -63,7 +57,6 @@ impl World {
 
     /// Ids and contexts have the same texts, which must not be confused.
     fn read(&mut self) {
-        let mut arrivals = Vec::new();
         for _ in 0..self.random.usize(..8) {
             let mut keys = vec![Key::Id(self.random.usize(..self.ids).to_string())];
             if self.random.usize(..5) > 0 {
@@ -71,14 +64,14 @@ impl World {
             }
             let (message, bytes) = (self.model.len(), self.random.usize(..30));
             self.model.push((keys.clone(), bytes, State::Waiting));
-            arrivals.push(Arrival {
+            self.queue.add(Arrival {
                 message,
+                ticket: message,
                 keys,
                 bytes,
             });
         }
-        self.queue.add_poll(arrivals, self.model.len());
-        self.unacknowledged_polls.push_back(self.model.len());
+        assert!(self.model.is_empty() || self.queue.is_newest(self.model.len() - 1));
     }
 
     fn take(&mut self, task: usize) {
@@ -87,6 +80,7 @@ impl World {
         let mut waiting = self.unfinished().filter(is_waiting);
         let oldest_ready = waiting.find(|&it| self.may_run(it, State::Finished));
         drop(waiting);
+        assert_eq!(self.queue.oldest_ready(), oldest_ready.as_ref());
 
         let enough = self.random.usize(1..=most);
         let can_fill = self.queue.can_fill(enough);
@@ -113,57 +107,67 @@ impl World {
         if let Some(number) = self.shares[task].pop_front() {
             assert!(self.may_run(number, State::Finished), "order");
             self.model[number].2 = State::Finished;
-            self.queue.finish(number);
+            assert_eq!(self.queue.finish(number), Some(number));
         }
     }
 
-    fn give_back(&mut self, task: usize) {
-        let kept = self.random.usize(..=self.shares[task].len());
+    fn give_back(&mut self, task: usize, kept: usize) {
         for number in self.shares[task].split_off(kept) {
             self.model[number].2 = State::Waiting;
             self.queue.give_back(number, number);
         }
     }
 
-    fn check_offsets_and_bounds(&mut self) {
-        let oldest = self.unfinished().next().unwrap_or(self.model.len());
-        let finished = self
-            .unacknowledged_polls
-            .partition_point(|&end| end <= oldest);
-        let expected = Vec::from_iter(self.unacknowledged_polls.drain(..finished));
-        assert_eq!(self.queue.acknowledge(), expected, "offsets");
-        self.acknowledged = expected.last().copied().unwrap_or(self.acknowledged);
+    fn set_aside(&mut self, task: usize) {
+        self.give_back(task, 1);
+        let number = self.shares[task].pop_back().unwrap();
+        let is_first_time = self.ever_set_aside.insert(number);
+        assert_eq!(self.queue.set_aside(number, number), is_first_time);
+        self.model[number].2 = State::Aside;
+        self.aside.push_back(number);
+    }
 
-        let unfinished = self.unfinished().count();
+    fn bring_back(&mut self) {
+        assert_eq!(self.queue.bring_back(), self.aside.front().copied());
+        if let Some(number) = self.aside.pop_front() {
+            self.model[number].2 = State::Waiting;
+        }
+    }
+
+    fn check_counts(&self) {
+        assert_eq!(
+            self.queue.oldest_ticket().copied(),
+            self.unfinished().next()
+        );
         let bytes: usize = self.unfinished().map(|it| self.model[it].1).sum();
-        let has_room = unfinished < LIMITS.unfinished
-            && bytes < LIMITS.bytes
-            && self.model.len() - self.acknowledged - unfinished < LIMITS.unacknowledged;
-        assert_eq!(self.queue.has_room(), has_room, "bounds");
-        assert_eq!(self.queue.count_unfinished(), unfinished);
+        assert_eq!(self.queue.bytes(), bytes);
+        assert_eq!(self.queue.count_unfinished(), self.unfinished().count());
         let taken: usize = self.shares.iter().map(VecDeque::len).sum();
         assert_eq!(self.queue.count_taken(), taken);
     }
 
-    /// Task 0 is slow, so that finished messages pile up behind its share.
+    /// Task 0 is slow, so that messages pile up behind its share.
     fn step(&mut self) {
         let task = self.random.usize(..TASKS);
         match self.random.usize(..10) {
-            0..2 if self.queue.has_room() => self.read(),
+            0..2 if self.queue.count_unfinished() < 30 => self.read(),
+            3 => self.bring_back(),
             _ if self.shares[task].is_empty() => self.take(task),
             _ if task == 0 && self.random.usize(..50) > 0 => {}
-            2 => self.give_back(task),
+            2 => {
+                let kept = self.random.usize(..=self.shares[task].len());
+                self.give_back(task, kept);
+            }
+            4 => self.set_aside(task),
             _ => self.finish(task),
         }
-        self.check_offsets_and_bounds();
+        self.check_counts();
     }
 
     fn drain(&mut self) {
-        for task in 0..TASKS {
-            for number in mem::take(&mut self.shares[task]) {
-                self.model[number].2 = State::Waiting;
-                self.queue.give_back(number, number);
-            }
+        (0..TASKS).for_each(|task| self.give_back(task, 0));
+        while !self.aside.is_empty() {
+            self.bring_back();
         }
         while self.queue.count_ready() > 0 {
             self.take(0);
@@ -171,32 +175,31 @@ impl World {
                 self.finish(0);
             }
         }
-        self.check_offsets_and_bounds();
+        self.check_counts();
     }
 }
 
 #[test]
-fn random_histories_keep_order_bounds_progress_and_offsets() {
+fn random_histories_keep_order_and_progress() {
     for seed in 0..60 {
         println!("seed {seed}");
         let mut world = World::new(seed);
         (0..800).for_each(|_| world.step());
         world.drain();
-        assert_eq!(world.acknowledged, world.model.len());
-        let queue = &world.queue;
-        assert!(queue.newest.is_empty() && queue.polls.is_empty() && queue.bytes == 0);
+        assert!(world.unfinished().next().is_none() && world.queue.newest.is_empty());
     }
 }
 
 #[test]
 fn a_share_takes_whole_contexts_and_leaves_the_others() {
-    let mut queue = Queue::new(LIMITS);
+    let mut queue = Queue::new();
     let arrivals = "abcabcabcddddddd".chars().map(|it| Arrival {
         message: it,
+        ticket: (),
         keys: vec![Key::Context(it.into())],
         bytes: 0,
     });
-    queue.add_poll(arrivals, ());
+    arrivals.for_each(|it| queue.add(it));
     let size = Size { enough: 2, most: 5 };
     let mut take = || String::from_iter(queue.take(size).into_iter().map(|it| it.1));
     assert_eq!(

@@ -1,0 +1,210 @@
+//! Decides which offset each partition may commit (K2). It calls no Kafka library.
+//!
+//! Each record that the loop reads gets a *ticket*, which the loop finishes when the inbox has the record. The rules
+//! are:
+//!
+//! 1. A partition's offset follows its oldest unfinished ticket, so no partition waits for another.
+//! 2. The offset is due as soon as the partition's start is known. With `auto.offset.reset=latest`, the next owner of a
+//!    partition without an offset would skip all records that are left behind.
+//! 3. Tickets from before a rebalance still move the offset forwards. Otherwise a busy key would freeze it, because the
+//!    copies that the loop reads after the rebalance wait behind all the originals.
+//! 4. They stop doing that if the partition may have been rewound, because its records must then run again. A new *era*
+//!    begins, and the tickets of older eras only hold the offset back until they are finished.
+
+use std::collections::{HashMap, VecDeque};
+
+/// A topic and one of its partitions.
+pub(crate) type Place<'t> = (&'t str, i32);
+
+/// It is not `Clone`, so it can be finished only once.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    /// An index of `Offsets::partitions`.
+    partition: usize,
+    /// How many records of that partition were read before.
+    number: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Offsets {
+    partitions: Vec<Partition>,
+    indexes: HashMap<String, HashMap<i32, usize>>,
+    unfinished: usize,
+    unacknowledged: usize,
+}
+
+#[derive(Default)]
+struct Partition {
+    place: (String, i32),
+    state: State,
+    /// In the order of reading, from the oldest unfinished one on.
+    records: VecDeque<Record>,
+    /// The number of the first of them.
+    first_number: usize,
+    era: u64,
+    /// The inbox has all records before this offset.
+    reached: Option<i64>,
+    /// The offset that Kafka has, or that the next commit will send.
+    stored: Option<i64>,
+    /// The next record has at least this offset, unless the log was truncated.
+    next_to_read: i64,
+}
+
+#[derive(Default, PartialEq)]
+enum State {
+    #[default]
+    Revoked,
+    Assigned,
+    Lost,
+}
+
+struct Record {
+    offset: i64,
+    era: u64,
+    is_finished: bool,
+}
+
+impl Partition {
+    fn begin_era(&mut self) {
+        self.era += 1;
+        (self.reached, self.stored) = (None, None);
+    }
+
+    /// Removes the records before the oldest unfinished one, and returns their number.
+    fn advance(&mut self) -> usize {
+        let before = self.first_number;
+        while let Some(record) = self.records.front() {
+            if record.era == self.era {
+                let offset = record.offset + i64::from(record.is_finished);
+                self.reached = self.reached.max(Some(offset));
+            }
+            if !record.is_finished {
+                break;
+            }
+            self.records.pop_front();
+            self.first_number += 1;
+        }
+        self.first_number - before
+    }
+
+    fn due(&self) -> Option<i64> {
+        self.reached.filter(|_| self.reached > self.stored)
+    }
+}
+
+impl Offsets {
+    pub(crate) fn count_unfinished(&self) -> usize {
+        self.unfinished
+    }
+
+    /// Counts the finished tickets behind an unfinished one.
+    pub(crate) fn count_unacknowledged(&self) -> usize {
+        self.unacknowledged
+    }
+
+    /// Returns whether `assign` needs the partition's committed offset, to go on with the tickets that it has.
+    pub(crate) fn has_progress_in(&mut self, place: Place<'_>) -> bool {
+        let partition = self.partition_at(place);
+        !partition.records.is_empty() || partition.due().is_some()
+    }
+
+    /// `committed` is the group's offset, if it has one that we know. If it has none, `start` can say where it begins.
+    pub(crate) fn assign(&mut self, place: Place<'_>, committed: Option<i64>, start: Option<i64>) {
+        let partition = self.partition_at(place);
+        if partition.state == State::Lost || committed.is_none() || committed < partition.stored {
+            partition.begin_era();
+        }
+        partition.state = State::Assigned;
+        (partition.stored, partition.next_to_read) = (committed, committed.unwrap_or(0));
+        if start.is_some() && partition.records.is_empty() {
+            partition.reached = start;
+        }
+    }
+
+    pub(crate) fn revoke(&mut self, place: Place<'_>) {
+        let partition = self.partition_at(place);
+        if partition.state == State::Assigned {
+            partition.state = State::Revoked;
+        }
+    }
+
+    /// Kafka has removed this member. The group may be empty now, and only then can an operator rewind it.
+    pub(crate) fn lose_all(&mut self) {
+        for partition in &mut self.partitions {
+            partition.state = State::Lost;
+        }
+    }
+
+    pub(crate) fn read(&mut self, place: Place<'_>, offset: i64) -> Ticket {
+        let index = self.index_of(place);
+        let partition = &mut self.partitions[index];
+        if offset < partition.next_to_read {
+            partition.begin_era();
+        }
+        partition.next_to_read = offset + 1;
+        let number = partition.first_number + partition.records.len();
+        partition.records.push_back(Record {
+            offset,
+            era: partition.era,
+            is_finished: false,
+        });
+        partition.advance();
+        self.unfinished += 1;
+        Ticket {
+            partition: index,
+            number,
+        }
+    }
+
+    pub(crate) fn finish(&mut self, tickets: impl IntoIterator<Item = Ticket>) {
+        for ticket in tickets {
+            let partition = &mut self.partitions[ticket.partition];
+            partition.records[ticket.number - partition.first_number].is_finished = true;
+            self.unfinished -= 1;
+            self.unacknowledged = self.unacknowledged + 1 - partition.advance();
+        }
+    }
+
+    /// Passes each offset that is due to `store`, which returns whether Kafka's library has accepted it.
+    pub(crate) fn store_due(&mut self, mut store: impl FnMut(Place<'_>, i64) -> bool) {
+        for partition in &mut self.partitions {
+            let (topic, number) = &partition.place;
+            if let Some(offset) = partition.due()
+                && partition.state == State::Assigned
+                && store((topic, *number), offset)
+            {
+                partition.stored = Some(offset);
+            }
+        }
+    }
+
+    /// Returns the ticket's record as `topic-partition@offset`.
+    pub(crate) fn name_of(&self, ticket: &Ticket) -> String {
+        let partition = &self.partitions[ticket.partition];
+        let (topic, number) = &partition.place;
+        let offset = partition.records[ticket.number - partition.first_number].offset;
+        format!("{topic}-{number}@{offset}")
+    }
+
+    fn partition_at(&mut self, place: Place<'_>) -> &mut Partition {
+        let index = self.index_of(place);
+        &mut self.partitions[index]
+    }
+
+    fn index_of(&mut self, (topic, number): Place<'_>) -> usize {
+        if let Some(&index) = self.indexes.get(topic).and_then(|it| it.get(&number)) {
+            return index;
+        }
+        let index = self.partitions.len();
+        let of_topic = self.indexes.entry(topic.to_owned()).or_default();
+        of_topic.insert(number, index);
+        self.partitions.push(Partition {
+            place: (topic.to_owned(), number),
+            ..Partition::default()
+        });
+        index
+    }
+}
+
+#[cfg(test)]
+mod tests;
