@@ -1,4 +1,9 @@
 -- Declaring and dropping sequences. In this file, `known` is the stored declaration, and `declared` the new one.
+--
+-- A stream is a sequence whose contexts never end: one with arrival ordering, or with positions and no final type. Its
+-- claims are in the ring, the three claim tables of sql/ring.md. A sequence is recording until its recording_until:
+-- it notes its messages as predecessors, but lets none wait.
+--
 -- Access: operator.
 
 -- Raises an error above READ COMMITTED, where an old snapshot could hide the newest instances and messages of a
@@ -231,7 +236,7 @@ LANGUAGE sql AS $$ SELECT @extschema@._inbox_instances_with(sequence, NULL, true
 --
 --     the change                         affects the instances with
 --     --------------------------------   -----------------------------------------------------------------
---     recording                          a waiting message or a failure
+--     any, while it is recording         a waiting message or a failure
 --     a type's condition or options      a waiting message of that type
 --     on_failure                         a failure, which now holds back its successors, or no longer does
 --     a type becomes optional or final   a failure, because they may be complete now
@@ -321,7 +326,7 @@ BEGIN
             WHERE f.is_option AND f.ordering = ordering
               AND messages @> jsonb_build_array(jsonb_build_object(f.name, true))),
         known.was_stream, known.original_retention);
-    -- Services declare their sequences at every start. An unchanged declaration must not block anyone.
+    -- A migration or a test's set-up may repeat a declaration. If nothing has changed, that must not block anyone.
     IF known = declared THEN
         RETURN;
     ELSIF known.name IS NOT NULL THEN

@@ -1,6 +1,9 @@
 -- Looking up packed claims. To save space, housekeeping replaces old rows of the claim tables with hashes. sql/ring.md
 -- explains this, and packing.sql does it.
 --
+-- The ring is the three claim tables, of which one takes the new claims. In a rotation, housekeeping truncates the
+-- oldest table, and makes it the one for new claims. The ring's generation is the number of its rotations.
+--
 -- A packed claim is a hash of 12 bytes. A run is a sorted set of hashes in one table, inbox_packed_N. Each row of that
 -- table is a page with some hundred hashes, and a hash's first bytes say which page has it. Two shortcuts keep a new
 -- message from reading hashes: the claim names of a run, which list its consumers and types, and the fingerprints of a
@@ -11,7 +14,7 @@
 --
 --   * A packed claim cannot be deleted. To "give it back", so that its message can run again, we write a row into
 --     inbox_claim_returned. That row says that the claim does not count in runs of an older generation of the ring,
---     where the generation counts rotations. So it does not matter whether a run is being made or merged meanwhile.
+--     so it does not matter whether a run is being made or merged meanwhile.
 --   * If a claim has attributes, attempts or a time of processing, those are kept in a row of inbox_claim_kept.
 --
 -- The oldest table of the ring may be packed at any time, so its claims are changed and given back like packed ones.
