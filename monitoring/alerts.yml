@@ -242,7 +242,7 @@ groups:
             More than half of the messages that {{ $labels.consumer }}{{ $labels.message_type }} gets
             are duplicates: {{ $value | humanize }} each second. Either consumers are slower than the
             broker's timeout, or somebody replays messages.
-          runbook_url: docs/brokers.md#timeouts
+          runbook_url: docs/time-limits.md#the-brokers-timeouts
 
       - alert: SequentialInboxNamesOverflow
         expr: sequential_inbox_claim_answers_total{answer="claimed", consumer="", message_type=""} > 0

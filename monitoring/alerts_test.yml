@@ -442,14 +442,14 @@ tests:
               severity: warning
             exp_annotations:
               description: "More than half of the messages that billing gets are duplicates: 3 each second. Either consumers are slower than the broker's timeout, or somebody replays messages."
-              runbook_url: "docs/brokers.md#timeouts"
+              runbook_url: "docs/time-limits.md#the-brokers-timeouts"
               summary: "Most messages of billing are duplicates"
           - exp_labels:
               message_type: paid
               severity: warning
             exp_annotations:
               description: "More than half of the messages that paid gets are duplicates: 2 each second. Either consumers are slower than the broker's timeout, or somebody replays messages."
-              runbook_url: "docs/brokers.md#timeouts"
+              runbook_url: "docs/time-limits.md#the-brokers-timeouts"
               summary: "Most messages of paid are duplicates"
 
   - interval: 1m

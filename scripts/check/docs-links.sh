@@ -48,6 +48,7 @@ for link in docs/{failures.md#dead-letters,retention.md#{housekeeping,choose-a-r
     check_link "the alerts of 0.8.0" "$link" "${link%%#*}"
 done
 check_link "the alerts of 0.12.0" "#one-retention-for-all-streams" docs/administration.md
+check_link "the alerts of 0.16.0" "#timeouts" docs/brokers.md
 hints=$(grep -rh --after-context=2 --include='*.sql*' HINT sql | grep -oE 'docs/[a-z-]+\.md(#[a-z-]+)?' | sort -u) ||
     fail "no HINT has a link"
 for link in $hints; do
@@ -55,8 +56,8 @@ for link in $hints; do
 done
 
 for page in docs/*.md; do
-    # The last one only leads those older links to their new places.
-    case $page in docs/SUMMARY.md | docs/administration.md) continue ;; esac
+    # The last two only lead those older links to their new places.
+    case $page in docs/SUMMARY.md | docs/administration.md | docs/brokers.md) continue ;; esac
     grep -qF "](${page#docs/})" docs/SUMMARY.md || complain "$page is not in docs/SUMMARY.md"
 done
 exit "$wrong"

@@ -10,7 +10,7 @@ use crate::{editions::in_both_editions, quiet::QuietSession};
 /// Contexts of each kind. Together they are more than a new retention rewrites at once.
 const SMALL: u64 = 300;
 
-/// The kinds, in the order in which they grow, and the calls that may grow with them. `docs/performance.md` states the
+/// The kinds, in the order in which they grow, and the calls that may grow with them. `sql/internals.md` states the
 /// cost of each.
 const MAY_GROW: [(&[&str], &[&str]); 5] = [
     (&["tidy", "reviewed"], &[]),

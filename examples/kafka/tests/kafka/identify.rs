@@ -80,7 +80,7 @@ fn block(page: &str, heading: &str, language: &str) -> String {
     code.replace("2026-12-30", "2020-12-30")
 }
 
-/// Follows `docs/operating.md`, which links to the command in `docs/backups.md`.
+/// Follows `docs/repairs.md`, which links to the command in `docs/backups.md`.
 fn the_recipe_repairs_it(world: &mut World) {
     assert!(world.instances.remove(0).stop().success());
     let name = world.settings.database.clone();
@@ -100,7 +100,7 @@ fn the_recipe_repairs_it(world: &mut World) {
 
     world.execute("SELECT inbox.inbox_record_failure('orders', 'other', payload_text => '', max_attempts => 1)");
     world.execute("SET search_path = public, inbox");
-    let page = include_str!("../../../../docs/operating.md");
+    let page = include_str!("../../../../docs/repairs.md");
     let malformed = record_of(world, "malformed");
     assert!(world.instances[0].log().contains(&malformed));
     world.execute(

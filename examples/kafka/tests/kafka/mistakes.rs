@@ -99,7 +99,7 @@ fn says_what_to_check_if_the_broker_hangs_up(world: &mut World) {
     world.settings.brokers.clear();
 }
 
-/// Node reads no topic meanwhile, as `docs/brokers.md` says.
+/// Node reads no topic meanwhile, as `docs/kafka.md` says.
 fn names_a_missing_topic(world: &mut World, language: Language) {
     let name = format!("{}.late", world.settings.database);
     world.settings.topics += &format!(",{name}");

@@ -49,7 +49,7 @@ fn follow(language: Language) {
     ends_if_it_may_not_skip(world, language);
     names_the_partitions_that_it_skips_in(world, language);
 
-    // This is what `docs/brokers.md` asks for.
+    // This is what `docs/kafka.md` asks for.
     assert!(world.instances.remove(0).stop().success());
     world.topic.create_again();
     world.send(240);
