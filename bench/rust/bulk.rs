@@ -6,16 +6,15 @@ use std::{
 };
 
 use anyhow::bail;
-use futures_util::future::try_join_all;
 use sequential_inbox_client::{HandlerError, Inbox, Message, Permanent};
-use sqlx::{PgConnection, PgPool};
+use sqlx::{Connection, PgConnection};
 
 use super::{bulk_handler::reserve_all, main};
 use crate::{by_hand, connect, fail_sometimes, is_chosen, serve};
 
 // As in the guide's service.
 const CONCURRENCY: usize = 4;
-const POLL_SIZE: usize = 500;
+const LIST_SIZE: usize = 500;
 
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
     variant.map_or_else(main, run_variant)
@@ -34,7 +33,12 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
             let orders = Inbox::new(pool).bulk_consumer("orders", reserve_slowly, ());
             serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
         }
-        "by-hand" => by_hand::receive(POLL_SIZE, async |it| process(&pool, it).await).await,
+        "by-hand" => {
+            by_hand::receive(&pool, CONCURRENCY, LIST_SIZE, |db, it| {
+                Box::pin(claim_and_handle(db, it))
+            })
+            .await
+        }
         "conditions" | "timed-conditions" => {
             let steps = Inbox::new(pool).bulk_consumer("steps", reserve_all, ());
             let is_timed = variant == "timed-conditions";
@@ -90,21 +94,10 @@ async fn reserve_slowly(
     reserve_all(db, messages, ()).await
 }
 
-/// Divides a poll into as many lists as `process_batch` does: each has at least about 100 messages.
-async fn process(pool: &PgPool, groups: Vec<Vec<Message<'_>>>) -> anyhow::Result<()> {
-    let count = (groups.iter().map(Vec::len).sum::<usize>() / 100).clamp(1, CONCURRENCY);
-    let mut lists = vec![Vec::new(); count];
-    for (number, group) in groups.into_iter().enumerate() {
-        lists[number % count].extend(group);
-    }
-    try_join_all(lists.into_iter().map(|it| claim_and_handle(pool, it))).await?;
-    Ok(())
-}
-
-async fn claim_and_handle(pool: &PgPool, mut list: Vec<Message<'_>>) -> anyhow::Result<()> {
+async fn claim_and_handle(db: &mut PgConnection, mut list: Vec<Message<'_>>) -> anyhow::Result<()> {
     const CLAIM: &str =
         "INSERT INTO seen SELECT 'orders', unnest($1) ON CONFLICT DO NOTHING RETURNING id";
-    let mut transaction = pool.begin().await?;
+    let mut transaction = db.begin().await?;
     let claim = sqlx::query_scalar(CLAIM).bind(Vec::from_iter(list.iter().map(|it| &*it.id)));
     let mut new = HashSet::<String>::from_iter(claim.fetch_all(&mut *transaction).await?);
     list.retain(|it| new.remove(&*it.id));

@@ -1,16 +1,14 @@
 //! The variants of the guide's service with a transaction for each message.
 
 use anyhow::bail;
-use futures_util::{TryStreamExt, stream};
 use sequential_inbox_client::{Inbox, Message};
-use sqlx::{PgConnection, PgPool};
+use sqlx::{Connection, PgConnection};
 
 use super::{handler::reserve, main};
 use crate::{by_hand, connect, fail_sometimes, serve};
 
 // As in the guide's service.
 const CONCURRENCY: usize = 16;
-const POLL_SIZE: usize = 100;
 
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
     variant.map_or_else(main, run_variant)
@@ -26,7 +24,10 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
             .consumer("orders", reserve_or_fail, ())
             .concurrency(CONCURRENCY),
         "by-hand" => {
-            return by_hand::receive(POLL_SIZE, async |it| process(&pool, it).await).await;
+            return by_hand::receive(&pool, CONCURRENCY, 1, |db, it| {
+                Box::pin(claim_and_handle(db, it))
+            })
+            .await;
         }
         _ => bail!("unknown variant: {variant}"),
     };
@@ -42,16 +43,10 @@ async fn reserve_or_fail(
     fail_sometimes(message)
 }
 
-async fn process(pool: &PgPool, groups: Vec<Vec<Message<'_>>>) -> anyhow::Result<()> {
-    stream::iter(groups.iter().map(Ok))
-        .try_for_each_concurrent(CONCURRENCY, |group| claim_and_handle(pool, group))
-        .await
-}
-
-async fn claim_and_handle(pool: &PgPool, group: &[Message<'_>]) -> anyhow::Result<()> {
+async fn claim_and_handle(db: &mut PgConnection, messages: Vec<Message<'_>>) -> anyhow::Result<()> {
     const CLAIM: &str = "INSERT INTO seen VALUES ('orders', $1) ON CONFLICT DO NOTHING";
-    for message in group {
-        let mut transaction = pool.begin().await?;
+    for message in &messages {
+        let mut transaction = db.begin().await?;
         let claim = sqlx::query(CLAIM).bind(&*message.id);
         if claim.execute(&mut *transaction).await?.rows_affected() == 1 {
             reserve(&mut transaction, message, ()).await?;
