@@ -53,6 +53,19 @@ def test_handlers_see_the_context_variables_of_the_caller(name: str) -> None:
         assert stack.run(call()) == ["processed"] * 4
 
 
+@mark.parametrize("missing", [None, ""])
+def test_messages_without_ids_do_not_join_their_contexts(missing: str | None) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "a1":
+            await stack.until(ledger)
+        await stack.book(db, message)
+
+    given = [Message("a1", "a"), Message(missing, "a"), Message(missing, "b"), Message(missing), Message("b1", "b")]
+    with started("pool", 3) as stack:
+        outcomes = stack.consumer("billing", handle, concurrency=2).process_batch(given)
+    assert (outcomes, ledger()) == (["processed", *["dead_letter"] * 3, "processed"], ["b1", "a1"])
+
+
 def test_each_spelling_of_a_context_or_an_id_is_one_group() -> None:
     consumer = Consumer(create_engine("postgresql+psycopg://"), "plain", book)
     values: list[Any] = [7, "7", b"7", "\0", b"\0", r"\x00"]

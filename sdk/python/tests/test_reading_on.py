@@ -1,6 +1,8 @@
 """kafka.consume() with `concurrency` reads on while earlier messages run (K1). An id's first letter is its Kafka key."""
 
 import logging
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
@@ -17,7 +19,7 @@ from sequential_inbox.kafka import consume
 from sqlalchemy import event
 
 from stacks import settled, started
-from support import NEVER, ledger, sessions, stored, transactions, value
+from support import NEVER, PATIENCE, ledger, sessions, stored, transactions, value
 from topics import BOTH_STYLES, Topic
 
 tenant: ContextVar[str] = ContextVar("tenant")
@@ -32,11 +34,6 @@ def topic() -> Iterator[Topic]:
         patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
     ):
         yield Topic()
-
-
-def send(topic: Topic, ids: str) -> None:
-    """Sends them in one batch, so that they arrive in one poll."""
-    topic.send_together([(it, it[0].encode()) for it in ids.split()])
 
 
 def booked(key: str) -> list[str]:
@@ -57,15 +54,34 @@ def test_a_slow_message_holds_back_its_key_its_id_and_its_offset(name: str, topi
         await stack.until(lambda: begun)
         topic.send("a2", b"a")
         topic.send("a1", b"twin")
-        send(topic, "b1 c1 b2")
+        topic.send_ids("b1 c1 b2")
         topic.send("keyless", None)
         await stack.until(lambda: len(ledger()) == 4)
 
     begun: list[str | None] = []
-    send(topic, "a1")
+    topic.send_ids("a1")
     with started(name, size=4) as stack:
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=3), scene)
     assert (booked("a"), booked("b"), len(begun), topic.committed()) == (["a1"], ["b1", "b2"], 5, 1)
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_slow_key_holds_back_the_offset_of_its_own_partition_only(name: str, topic: Topic) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        begun.append(message.id)
+        if message.id == "a2":
+            await stack.until(topic.stop.is_set)
+
+    async def scene() -> None:
+        await stack.until(lambda: "a2" in begun)
+        topic.send_ids("b1 c1 b2", partition=1)
+        await stack.until(lambda: (topic.committed(0), topic.committed(1)) == (1, 3))
+
+    begun: list[str | None] = []
+    topic.config["auto.commit.interval.ms"] = 50
+    topic.send_ids("a1 a2 a3")
+    with started(name, size=4) as stack:
+        topic.consume_while(stack, stack.consumer("billing", handle, concurrency=2), scene)
 
 
 @mark.parametrize("name", BOTH_STYLES)
@@ -94,7 +110,7 @@ def test_a_handler_has_the_variables_of_the_caller_and_of_identify(name: str, to
 
     async def handle(db: Any, message: Message) -> None:
         if message.id != "a3":
-            send(topic, "a2" if message.id == "a1" else "a3")
+            topic.send_ids("a2" if message.id == "a1" else "a3")
         await stack.until(lambda: message.id == "a3" or identified[-1] != message.id)
         seen.append((tenant.get(), record.get(), trace.get_current_span().get_span_context().trace_id))
         tenant.set("changed")
@@ -108,7 +124,7 @@ def test_a_handler_has_the_variables_of_the_caller_and_of_identify(name: str, to
 
     identified: list[str | None] = []
     seen: list[object] = []
-    send(topic, "a1")
+    topic.send_ids("a1")
     with started(name, size=4) as stack:
         consumer = stack.consumer("billing", handle, concurrency=2)
         stack.run(main())
@@ -128,7 +144,7 @@ def test_djangos_threads_keep_their_connections_until_they_are_idle(topic: Topic
         await stack.until(lambda: sum(sessions(f"pid = {it}") for it in pids) == 1)
 
     pids: set[int] = set()
-    send(topic, " ".join(f"{key}{it}" for it in range(10) for key in "ab"))
+    topic.send_ids(" ".join(f"{key}{it}" for it in range(10) for key in "ab"))
     with started("django") as stack:
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=2), scene)
     assert len(pids) < 10  # two, unless a busy machine has kept a thread idle for a second
@@ -142,7 +158,7 @@ def test_django_does_not_log_in_for_each_message_of_a_quiet_topic(topic: Topic) 
     async def scene() -> None:
         for number in range(6):
             sent.append(f"a{number}")
-            send(topic, sent[-1])
+            topic.send_ids(sent[-1])
             await stack.until(lambda: ledger() == sent)
 
     sent: list[str] = []
@@ -160,7 +176,7 @@ def test_a_busy_key_keeps_its_batches_in_a_pool_of_two_with_a_full_queue(name: s
         await stack.book(db, message)
 
     ids = [f"a{it}" for it in range(30)]
-    send(topic, " ".join(ids))
+    topic.send_ids(" ".join(ids))
     with (
         started(name, size=2) as stack,
         patch("sequential_inbox._kafka.service.poll_size", return_value=10),
@@ -173,7 +189,7 @@ def test_a_busy_key_keeps_its_batches_in_a_pool_of_two_with_a_full_queue(name: s
 
 @mark.parametrize("reason", ["test_pool", "serializable", "override"])
 def test_some_consumers_still_get_whole_polls(reason: str, topic: Topic) -> None:
-    send(topic, "a1 b1")
+    topic.send_ids("a1 b1")
     with started("pool", size=4) as stack:
         options = {"test_pool": reason == "test_pool", "isolation": reason if reason == "serializable" else None}
         if reason == "override":
@@ -185,13 +201,32 @@ def test_some_consumers_still_get_whole_polls(reason: str, topic: Topic) -> None
     assert [it.id for call in process_batch.call_args_list for it in call.args[0]] == ["a1", "b1"]
 
 
+def test_with_gevent_the_loop_finishes_each_poll(topic: Topic) -> None:
+    """A wait for the next record would block all greenlets, and with them the running handlers."""
+    program = f"""if True:
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import psycopg_pool, threading
+        from sequential_inbox import Consumer, kafka
+        def handle(db, message):
+            db.execute("INSERT INTO ledger (message_id) VALUES (%s)", [message.id])
+            stop.set()
+        (pool := psycopg_pool.ConnectionPool(open=True)).wait()
+        consumer, stop = Consumer(pool, "billing", handle, concurrency=2), threading.Event()
+        kafka.consume(consumer, {topic.config}, ["{topic.name}"], stop=stop)"""
+    topic.send_ids("a1 a2 a3")
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
+    # A loop that reads on would have started no message after the stop.
+    assert (ledger(), topic.committed()) == (["a1", "a2", "a3"], 3)
+
+
 @mark.parametrize("name", BOTH_STYLES)
 def test_an_outage_is_repeated_in_order_and_stores_nothing(name: str, topic: Topic, caplog: LogCaptureFixture) -> None:
     def connect(*_: object) -> None:
         if caplog.text.count("the records will be repeated") < 3:
             raise ConnectionRefusedError
 
-    send(topic, "a1 b1 a2 c1 b2 a3")
+    topic.send_ids("a1 b1 a2 c1 b2 a3")
     with started(name, size=4) as stack:
         event.listen(getattr(stack.source, "sync_engine", stack.source), "do_connect", connect)
         consumer = stack.consumer("billing", stack.book, concurrency=3)
@@ -210,7 +245,7 @@ def test_a_refusal_beside_a_slow_handler_is_no_outage(name: str, topic: Topic, c
     async def handle(db: Any, message: Message) -> None:
         if message.id == "a1":
             full.set()
-            send(topic, "b1")
+            topic.send_ids("b1")
             await stack.until(lambda: len(refusals) >= 10)
             full.clear()
             await stack.until(ledger)
@@ -218,7 +253,7 @@ def test_a_refusal_beside_a_slow_handler_is_no_outage(name: str, topic: Topic, c
 
     full = threading.Event()
     refusals: list[None] = []
-    send(topic, "a1")
+    topic.send_ids("a1")
     with started(name, size=4) as stack:
         event.listen(getattr(stack.source, "sync_engine", stack.source), "checkout", checkout)
         consumer = stack.consumer("billing", handle, concurrency=2)
@@ -234,7 +269,7 @@ def test_an_error_of_one_message_holds_back_only_its_key(name: str, topic: Topic
         return await type(consumer)._deliver(consumer, job)
 
     error = RuntimeError("secret")
-    send(topic, "a1 a2 b1 b2")
+    topic.send_ids("a1 a2 b1 b2")
     with started(name, size=4) as stack:
         consumer = stack.consumer("billing", stack.book, concurrency=2)
         with patch.object(consumer, "_deliver", deliver):
@@ -253,7 +288,7 @@ def test_a_failing_identify_holds_back_only_the_later_records(name: str, topic: 
     async def scene() -> None:
         await stack.until(lambda: ledger() and caplog.text.count("-0@1 will be repeated") >= 3)
 
-    send(topic, "a1 b1 c1")
+    topic.send_ids("a1 b1 c1")
     with started(name, size=4) as stack:
         topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), scene, identify=identify)
     assert (ledger(), topic.committed()) == (["a1"], 1)
@@ -266,12 +301,12 @@ def test_a_failed_list_is_split_and_a_later_one_passes_it(name: str, topic: Topi
         if "b1" in ids:
             raise Permanent
         if "c1" in ids:
-            send(topic, "d1 d2")
+            topic.send_ids("d1 d2")
             await stack.until(lambda: booked("d"))
         for it in given:
             await stack.book(db, it)
 
-    send(topic, "a1 b1 c1 a2")
+    topic.send_ids("a1 b1 c1 a2")
     with started(name, size=4) as stack:
         consumer = stack.bulk_consumer("billing", handle, concurrency=2)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 5))
@@ -290,7 +325,7 @@ def test_a_list_that_meets_a_lock_is_tried_only_twice(topic: Topic, caplog: LogC
         other.rollback()
 
     caplog.set_level(logging.INFO, "sequential_inbox")
-    send(topic, "a1 b1 c1 d1 e1 f1")
+    topic.send_ids("a1 b1 c1 d1 e1 f1")
     with (
         started("psycopg2", size=4, connect_args={"options": "-c lock_timeout=100"}) as stack,
         closing(psycopg2.connect("")) as other,
@@ -309,7 +344,7 @@ def test_the_lists_of_a_backlog_grow_only_to_half_of_the_timeout(name: str, topi
         lengths.append(len(given))
 
     lengths: list[int] = []
-    send(topic, " ".join(f"a{it}" for it in range(500)))
+    topic.send_ids(" ".join(f"a{it}" for it in range(500)))
     with started(name, size=6) as stack, patch("time.perf_counter", lambda: sum(lengths) / 4):
         consumer = stack.bulk_consumer("billing", handle, concurrency=5, timeout=timedelta(seconds=75))
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: sum(lengths) >= 500))
@@ -323,7 +358,7 @@ def test_an_exit_in_a_batch_is_recorded_and_ends_the_call(name: str, topic: Topi
             raise SystemExit
         await stack.book(db, message)
 
-    send(topic, "a1 a2 a3 a4")
+    topic.send_ids("a1 a2 a3 a4")
     with started(name, size=4) as stack, raises(SystemExit):
         consumer = stack.consumer("billing", handle, concurrency=2, batch_size=10, backoff=NEVER)
         stack.run(consume(consumer, topic.config, [topic.name], stop=topic.stop))

@@ -13,11 +13,13 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from pytest import fixture, mark, raises
+from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone
+from sqlalchemy import event
 
 from stacks import NAMES, Stack, settled, started
 from support import NEVER, fail_once, ledger, messages, value
+from topics import BOTH_STYLES, Topic
 
 COMMON = {
     "messaging.system": "sequential_inbox",
@@ -229,3 +231,16 @@ def test_an_error_in_telemetry_affects_no_message(sdk: Sdk, stack: Stack, broken
     with patch(f"opentelemetry.{broken}", side_effect=OSError) as mock:
         assert stack.consumer("plain", stack.book, batch_size=4).process_batch(messages("abcde")) == ["processed"] * 5
     assert mock.called and ledger() == list("abcde")
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_the_kafka_loop_counts_errors_while_logins_are_refused(sdk: Sdk, name: str, caplog: LogCaptureFixture) -> None:
+    def connect(*_: object) -> None:
+        if "the records will be repeated" not in caplog.text:
+            raise ConnectionRefusedError
+
+    (topic := Topic()).send("a")
+    with started(name, size=4) as stack, patch("sequential_inbox._kafka.dispatch.REPEAT_SECONDS", 0.01):
+        event.listen(getattr(stack.source, "sync_engine", stack.source), "do_connect", connect)
+        topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), lambda: stack.until(ledger))
+    assert set(sdk.counts()) == {"error", "processed"} and ("a", "error", "ConnectionRefusedError") in sdk.outcomes()

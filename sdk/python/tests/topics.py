@@ -2,7 +2,7 @@
 
 import ctypes
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import cache
 from typing import Any
 from uuid import uuid4
@@ -23,7 +23,7 @@ def cluster() -> Any:
 
 
 class Topic:
-    """Has a group of its own. All records go to one partition."""
+    """Has a group of its own. All records go to the first partition, unless a test names another."""
 
     def __init__(self) -> None:
         self.producer, self.name = cluster(), uuid4().hex
@@ -37,11 +37,15 @@ class Topic:
         self.producer.produce(self.name, payload, key, partition=0, headers=[*headers, ("id", id)])
         assert self.producer.flush(PATIENCE) == 0
 
-    def send_together(self, ids_and_keys: list[tuple[str, bytes | None]]) -> None:
+    def send_together(self, ids_and_keys: Iterable[tuple[str | None, bytes | None]], partition: int = 0) -> None:
         """Sends one batch, which a consumer then gets at once."""
         for id, key in ids_and_keys:
-            self.producer.produce(self.name, b"{}", key, partition=0, headers=[("id", id)])
+            self.producer.produce(self.name, b"{}", key, partition=partition, headers=[("id", id)])
         assert self.producer.flush(PATIENCE) == 0
+
+    def send_ids(self, ids: str, partition: int = 0) -> None:
+        """Sends them together. An id's first letter is its key."""
+        self.send_together([(it, it[0].encode()) for it in ids.split()], partition)
 
     def send_header(self, name: bytes) -> None:
         """confluent-kafka sends only names in UTF-8, but its librdkafka takes any."""
@@ -55,11 +59,11 @@ class Topic:
         assert library.rd_kafka_flush(producer, PATIENCE * 1000) == 0
         library.rd_kafka_destroy(producer)
 
-    def committed(self) -> int:
+    def committed(self, partition: int = 0) -> int:
         group = confluent_kafka.Consumer(self.config)
-        [partition] = group.committed([confluent_kafka.TopicPartition(self.name, 0)], PATIENCE)
+        [found] = group.committed([confluent_kafka.TopicPartition(self.name, partition)], PATIENCE)
         group.close()
-        return max(partition.offset, 0)
+        return max(found.offset, 0)
 
     def consume_while(self, stack: Stack, consumer: Any, scene: Callable[[], Awaitable[object]], **options: Any) -> None:
         """The scene runs in the consumer's event loop, if that has one."""
