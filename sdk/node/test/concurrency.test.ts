@@ -37,6 +37,17 @@ for (const [name, [deliveries, tasks]] of Object.entries(groupings)) {
   });
 }
 
+for (const id of [null, ""]) {
+  test(`messages with the id ${JSON.stringify(id)} do not join their contexts, and need no context`, async () => {
+    const consumer = billing(async (db, message) => {
+      if (message.id === "a1") await until("count(*) > 0 FROM ledger");
+      await book(db, message);
+    }, { concurrency: 2 });
+    const outcomes = await consumer.processBatch([...messages("a1"), { id, context: "a" }, { id, context: "b" }, { id }, ...messages("b1")]);
+    assert.deepEqual([outcomes, await ledger()], [["processed", ...Array(3).fill("dead_letter"), "processed"], ["b1", "a1"]]);
+  });
+}
+
 test("no task queues for a pool of 4", async (t) => {
   const watched = watchedPool(t, 4);
   await new Consumer(watched.pool, "billing", book, { concurrency: 16 }).processBatch(messages("a1 b1 c1 d1 e1 f1"));

@@ -8,42 +8,13 @@ import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-ho
 import { W3CTraceContextPropagator } from "@opentelemetry/core";
 import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
 import pg from "pg";
-import { bulk, Consumer, type Delivery, type Message, type Outcome } from "sequential-inbox";
+import { bulk, Consumer, type Delivery, type Outcome } from "sequential-inbox";
 import { billing, book, column, connectionString, INSERT, ledger, memoryLogger, pool } from "../support.js";
-import { Broker, type Sent } from "./broker.js";
+import { Broker } from "./broker.js";
+import { afterHeartbeats, booked, Holding, many, records } from "./scenes.js";
 import { Service } from "./service.js";
 
 const concurrent = { concurrency: 4 };
-
-/** A handler that books each message, but waits before those whose id ends with "!". */
-class Holding {
-  readonly started: string[] = [];
-  release = (): void => {};
-  readonly #released = new Promise<void>((resolve) => (this.release = resolve));
-
-  constructor(t: TestContext) {
-    t.after(this.release);
-  }
-
-  readonly handle = async (db: pg.PoolClient, message: Message): Promise<void> => {
-    this.started.push(String(message.id));
-    if (message.id?.endsWith("!")) await this.#released;
-    await book(db, message);
-  };
-}
-
-/** The first letter of an id is its key. */
-const records = (ids: string): Sent[] => ids.split(" ").map((id) => ({ id, key: id[0] }));
-
-const many = (count: number, record: Omit<Sent, "id">): Sent[] => Array.from({ length: count }, (_, index) => ({ id: `m${index}`, ...record }));
-
-const booked = (service: Service, count: number): Promise<void> => service.until(async () => (await ledger()).length >= count);
-
-/** Waits until the member has sent ten more heartbeats, after each of which it commits what it may. */
-function afterHeartbeats(service: Service, broker: Broker): Promise<void> {
-  const end = broker.heartbeats + 10;
-  return service.until(() => broker.heartbeats >= end);
-}
 
 /** Returns how many records of the first partition the member has fetched, once that number stands still. */
 async function lastFetched(service: Service, broker: Broker): Promise<number> {
@@ -271,8 +242,9 @@ test("a failing identify holds up all later records, but not the earlier ones", 
   const [broker, logger] = [await Broker.start(t), memoryLogger()];
   let isDown = true;
   broker.send(0, records("a1 b1 c1"));
-  const service = new Service(t, billing(book, { ...concurrent, logger }), broker.options, (message) =>
-    (isDown && message.id === "b1" ? Promise.reject(new Error("the registry is down")) : message));
+  const service = new Service(t, billing(book, { ...concurrent, logger }), broker.options, {
+    identify: (message) => (isDown && message.id === "b1" ? Promise.reject(new Error("the registry is down")) : message),
+  });
   await service.until(() => broker.committed[0] === 1);
   await afterHeartbeats(service, broker);
   assert.deepEqual([await ledger(), broker.committed[0]], [["a1"], 1]);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Consumer } from "sequential-inbox";
-import { consume, type Identify, type KafkaOptions } from "sequential-inbox/kafka";
+import { consume, type ConsumeOptions, type KafkaOptions } from "sequential-inbox/kafka";
 import { TOPIC } from "./broker.js";
 
 export class Service {
@@ -12,8 +12,8 @@ export class Service {
   readonly ended: Promise<void>;
   readonly #stop = new AbortController();
 
-  constructor(t: TestContext, consumer: Consumer, options: KafkaOptions, identify?: Identify) {
-    this.ended = consume(consumer, options, [TOPIC], { identify, signal: this.#stop.signal });
+  constructor(t: TestContext, consumer: Consumer, options: KafkaOptions, own: ConsumeOptions = {}) {
+    this.ended = consume(consumer, options, [TOPIC], { ...own, signal: this.#stop.signal });
     this.ended.catch(() => {}); // until() or stop() reports it
     t.after(() => this.stop().catch(() => {}));
   }
