@@ -78,6 +78,32 @@ async fn a_dropped_call_ends_its_handlers_and_starts_no_others() {
     assert_eq!(database.count("inbox_claims"), 0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_without_ids_do_not_join_their_contexts() {
+    async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, started: Counter) -> Result<()> {
+        started.fetch_add(1, SeqCst);
+        block_until("the other context", || started.load(SeqCst) == 2);
+        Ok(())
+    }
+    let database = Inbox::with_stream();
+    let consumer = inbox(database.pool(3))
+        .consumer("stream", handler, Counter::default())
+        .concurrency(2);
+    let message = |id| Message::new("stream", id, b"");
+    let messages = [
+        message("slow").context("a"),
+        message("").context("a"),
+        message("").context("b"),
+        message(""),
+        message("other").context("b"),
+    ];
+    let (processed, dead) = (Outcome::Processed, Outcome::DeadLetter);
+    assert_eq!(
+        consumer.process_batch(&messages).await.unwrap(),
+        [processed, dead, dead, dead, processed]
+    );
+}
+
 /// The pool has one permit, which the outer handler's task holds.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_from_a_handler_waits_for_no_permit() {

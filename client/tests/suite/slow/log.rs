@@ -3,13 +3,17 @@
 use std::{
     io,
     sync::{Mutex, Once},
+    time::Duration,
 };
 
+use inbox_test_support::wait_for;
 use sequential_inbox_client::{Message, consumer::Outcome::Processed};
+use sqlx::PgConnection;
+use tokio::task::spawn_blocking;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::{
-    consumer::{inbox, write},
+    consumer::{inbox, sqlx_pool, write},
     setting::Inbox,
     spoiled::pool_of_one,
 };
@@ -69,4 +73,20 @@ async fn test_pool_warns_once() {
             .count(),
         1
     );
+}
+
+/// The message comes from a broker, so the inbox has not leased it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_of_process_that_outlives_the_lease_is_logged() {
+    async fn handler(_: &mut PgConnection, _: &Message<'_>, (): ()) -> anyhow::Result<()> {
+        let line = r#"the handler has outlived its lease consumer="hung" count=1 id="a""#;
+        let logged = move || Log.text().contains(line).then_some(());
+        Ok(spawn_blocking(move || wait_for(line, logged)).await?)
+    }
+    let (database, _) = (Inbox::new(), Log::start());
+    let consumer = inbox(sqlx_pool(&database))
+        .consumer("hung", handler, ())
+        .lease(Duration::from_millis(50));
+    let outcome = consumer.process(&Message::new("event", "a", b"")).await;
+    assert_eq!(outcome.unwrap(), Processed);
 }
