@@ -26,6 +26,8 @@ pub enum Example {
     Bulk(Language),
     /// That service after the edits in `../edited`.
     Edited(Language),
+    /// The service in `../gated`.
+    Gated(Language),
     /// The hand-written loop that the page printed in 0.13.0.
     Released(Language),
     /// The service that the page printed in 0.14.0.
@@ -50,6 +52,7 @@ pub enum Language {
 pub const GUIDES: &str = env!("OUT_DIR");
 
 const EDITED: &str = "tests/edited";
+const GATED: &str = "tests/gated";
 const RELEASED: &str = "../../tests/programs/0.13.0/kafka";
 const FROZEN: &str = "../../tests/programs/0.14.0/kafka";
 
@@ -62,7 +65,7 @@ pub struct Settings {
     pub topics: String,
     /// Replaces the tests' own `KAFKA_OPTIONS`, apart from the client id.
     pub options: Option<Value>,
-    /// For the services in `../edited`.
+    /// For the services in `../edited` and `../gated`.
     pub variables: Vec<(&'static str, String)>,
 }
 
@@ -93,7 +96,7 @@ static NODE_SERVICES: LazyLock<PathBuf> = LazyLock::new(|| {
     let folder = in_target("examples/typescript/kafka-tests");
     fs::create_dir_all(&folder).unwrap();
     let mut copy = Command::new("cp");
-    copy.args(["-r", EDITED, RELEASED]);
+    copy.args(["-r", EDITED, GATED, RELEASED]);
     copy.args(["node", "node-bulk"].map(|it| format!("{GUIDES}/{it}")));
     run(copy.arg(&folder));
     run(Command::new("cp")
@@ -176,6 +179,7 @@ impl Example {
             Self::Guide(it)
             | Self::Bulk(it)
             | Self::Edited(it)
+            | Self::Gated(it)
             | Self::Released(it)
             | Self::Frozen(it)
             | Self::LastRelease(it) => Some(it),
@@ -202,6 +206,7 @@ impl Example {
             Self::Guide(Rust) => rust(env!("CARGO_BIN_EXE_kafka-consumer")),
             Self::Bulk(Rust) => rust(env!("CARGO_BIN_EXE_bulk-service-of-the-guide")),
             Self::Edited(Rust) => rust(env!("CARGO_BIN_EXE_edited-service")),
+            Self::Gated(Rust) => rust(env!("CARGO_BIN_EXE_gated-service")),
             Self::Released(Rust) => rust(env!("CARGO_BIN_EXE_service-of-0-13-0")),
             Self::Frozen(Rust) => rust(env!("CARGO_BIN_EXE_service-of-0-14-0")),
             Self::LastRelease(Rust) => vec![last_release("rust")],
@@ -209,11 +214,13 @@ impl Example {
             Self::Guide(Python) => python(&format!("{GUIDES}/python")),
             Self::Bulk(Python) => python(&format!("{GUIDES}/python-bulk")),
             Self::Edited(Python) => python(EDITED),
+            Self::Gated(Python) => python(GATED),
             Self::Released(Python) => python(RELEASED),
             Self::Frozen(Python) | Self::LastRelease(Python) => python(FROZEN),
             Self::Guide(Node) => node("node"),
             Self::Bulk(Node) => node("node-bulk"),
             Self::Edited(Node) => node("edited"),
+            Self::Gated(Node) => node("gated"),
             Self::Released(Node) => node("kafka"),
             Self::Frozen(Node) => node("frozen"),
             Self::LastRelease(Node) => vec!["node".into(), LAST_NODE.join("service.mjs")],

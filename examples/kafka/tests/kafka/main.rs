@@ -8,6 +8,7 @@ mod conditions;
 mod disruptions;
 mod edits;
 mod faults;
+mod gated;
 mod guides;
 mod identify;
 mod inputs;

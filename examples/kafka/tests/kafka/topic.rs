@@ -1,5 +1,7 @@
 //! A topic with 12 partitions, and the consumer group that reads it.
 
+mod partitions;
+
 use std::{mem, sync::LazyLock, time::Duration};
 
 use inbox_test_support::wait_for;

@@ -1,0 +1,132 @@
+//! Which offsets the loop commits (K2). The packages for Python and Node test the cases that need no real group.
+
+use nix::sys::signal::Signal;
+
+use super::{Scene, in_languages};
+
+in_languages!(latest_loses_nothing_at_a_restart: rust = Rust, python = Python, node = Node);
+in_languages!(latest_loses_nothing_without_concurrency: rust = Rust, python = Python, node = Node);
+in_languages!(old_records_move_no_offset_after_a_removal: rust = Rust, python = Python, node = Node);
+in_languages!(old_records_move_the_offset_after_a_rebalance: rust = Rust, python = Python, node = Node);
+in_languages!(a_partition_returns_with_its_offset: rust = Rust, python = Python);
+in_languages!(a_slow_key_holds_back_only_its_partition: rust = Rust);
+
+/// The restart comes in the middle of the first records of one partition, and before the first one of another.
+fn latest_loses_nothing_at_a_restart(scene: &mut Scene) {
+    scene.set_option("auto.offset.reset", "fallbackMode", "latest");
+    scene.set("SHUTDOWN_SECONDS", 0);
+    scene.send_ids(0, "skipped-0");
+    scene.start_instance();
+    wait_until_reading(scene);
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0 a-1 a-2! a-3");
+    scene.wait_until_blocked_by(&gate);
+    scene.stop();
+    drop(gate);
+    scene.send_ids(1, "quiet-0");
+
+    scene.start_instance();
+    scene.wait_for_effects("a-0 a-1 a-2 a-3 probe-0 quiet-0");
+    scene.settle();
+}
+
+fn latest_loses_nothing_without_concurrency(scene: &mut Scene) {
+    scene.set("CONCURRENCY", 1);
+    latest_loses_nothing_at_a_restart(scene);
+}
+
+/// With `latest`, only a record that the instance reads shows that it has found the ends of its partitions.
+fn wait_until_reading(scene: &mut Scene) {
+    scene.wait("a probe", |world| {
+        world.topic.send_to(11, "probe", &[("id", "probe-0")], "1");
+        let has_read = world.instances[0].log().contains("read probe-0.");
+        has_read.then_some(())
+    });
+}
+
+/// While the member is out of the group, an operator rewinds the partition 0 to records that the database lacks, as
+/// after a restore. In the partition 1, the operator chooses the offset that the group had, so only the removal itself
+/// tells the member that its finished records may have to run again.
+fn old_records_move_no_offset_after_a_removal(scene: &mut Scene) {
+    let (old_gate, last_gate) = (scene.shut('!'), scene.shut('?'));
+    scene.send_ids(0, "rewound-0? rewound-1 a-0! a-1");
+    scene.send_ids(1, "b-0! b-1");
+    scene.topic.reset_offset(0, 2);
+    scene.topic.reset_offset(1, 0);
+    scene.start_instance();
+    for id in ["a-1", "b-1"] {
+        scene.wait_until_read(id, 1);
+    }
+    // The copies of b-0 and b-1 will wait behind this record, which is in a later poll than their originals.
+    scene.send_ids(1, "b-2?");
+    scene.wait_until_read("b-2", 1);
+
+    scene.instances[0].signal(Signal::SIGSTOP);
+    scene.topic.reset_offset(0, 0);
+    scene.instances[0].signal(Signal::SIGCONT);
+    for id in ["a-1", "b-2"] {
+        scene.wait_until_read(id, 2);
+    }
+    drop(old_gate);
+    scene.wait_for_effects("a-0 a-1 b-0 b-1");
+    scene.stop();
+    assert_eq!([0, 1].map(|it| scene.topic.committed(it)), [Some(0); 2]);
+
+    drop(last_gate);
+    scene.start_instance();
+    scene.settle();
+    assert_eq!(scene.effects(), "a-0 a-1 b-0 b-1 b-2 rewound-0 rewound-1");
+}
+
+/// The copies that the loop reads after an eager rebalance wait behind all the originals of their key.
+fn old_records_move_the_offset_after_a_rebalance(scene: &mut Scene) {
+    let (first_gate, last_gate) = (scene.shut('!'), scene.shut('?'));
+    scene.send_ids(0, "a-0");
+    scene.start_instance();
+    scene.wait_for_offset(0, 1);
+    scene.send_ids(0, "a-1! a-2 a-3? a-4");
+    scene.wait_until_read("a-4", 1);
+    scene.topic.rebalance();
+    scene.wait_for_group();
+    scene.wait_until_read("a-4", 2);
+    drop(first_gate);
+    scene.wait_for_offset(0, 3);
+    drop(last_gate);
+    scene.settle();
+    assert_eq!(scene.effects(), "a-0 a-1 a-2 a-3 a-4");
+}
+
+/// Both tasks of the first member wait, so it finishes its records of the partition 11 only after a guest has read that
+/// partition to its end, and has given it back. The assignor `range` gives the guest the upper six partitions.
+fn a_partition_returns_with_its_offset(scene: &mut Scene) {
+    let gate = scene.shut('!');
+    scene.set("CONCURRENCY", 2);
+    scene.send_ids(0, "a-0! b-0!");
+    scene.start_instance();
+    scene.wait_until_read("b-0", 1);
+    scene.send_ids(11, "c-0 c-1");
+    scene.wait_until_read("c-1", 1);
+
+    scene.start_instance();
+    scene.wait_for_effects("c-0 c-1");
+    scene.send_ids(11, "c-2 c-3");
+    scene.wait_for_offset(11, 4);
+    scene.stop();
+
+    scene.send_ids(10, "d-0");
+    scene.wait_until_read("d-0", 1);
+    drop(gate);
+    scene.wait_for_offset(10, 1);
+    scene.stop();
+    assert_eq!(scene.topic.committed(11), Some(4));
+}
+
+fn a_slow_key_holds_back_only_its_partition(scene: &mut Scene) {
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0 a-1! a-2");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&gate);
+    scene.send_ids(1, "b-0 c-0 b-1");
+    scene.wait_for_offset(1, 3);
+    scene.wait_for_offset(0, 1);
+}

@@ -1,0 +1,120 @@
+//! What Rust's loop does at its stop with the records that it has read (K1).
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use super::Scene;
+use crate::instance::{Instance, Language};
+
+const UNFINISHED: &str = "finish_on_stop could not finish all records, and leaves some to Kafka";
+
+/// A job that finishes what it has read, however long that takes.
+fn job() -> Scene {
+    let mut scene = Scene::new(Language::Rust);
+    scene.set("FINISH_ON_STOP", true);
+    scene.set("SHUTDOWN_SECONDS", 3600);
+    scene
+}
+
+/// Returns the instance once its loop has noticed the stop.
+fn stopping(scene: &mut Scene) -> Instance {
+    let instance = scene.instances.pop().unwrap();
+    inbox_test_support::wait_for("the stop", || {
+        instance.log().contains("stopping").then_some(())
+    });
+    instance
+}
+
+#[track_caller]
+fn expect_line(log: &str, level: &str, text: &str, count: usize) {
+    let mut lines = log.lines().filter(|it| it.contains("to Kafka"));
+    let (line, end) = (lines.next().expect(text), format!("count={count}"));
+    let is_expected = line.contains(level) && line.contains(text) && line.ends_with(&end);
+    assert!(is_expected && lines.next().is_none(), "{log}");
+}
+
+#[test]
+fn the_default_stop_logs_how_many_records_it_leaves() {
+    let scene = &mut Scene::new(Language::Rust);
+    let gate = scene.shut('!');
+    scene.set("SHUTDOWN_SECONDS", 3600);
+    scene.send_ids(0, "a-0! a-1 a-2 b-0");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&gate);
+    scene.wait_for_effects("b-0");
+    scene.instances[0].signal(Signal::SIGTERM);
+    let mut instance = stopping(scene);
+    drop(gate);
+    assert!(instance.wait().success());
+    let text = "records that were read but not finished are left to Kafka";
+    expect_line(&instance.log(), "INFO", text, 2);
+    assert_eq!(scene.effects(), "a-0 b-0");
+    assert_eq!(scene.topic.committed(0), Some(1));
+}
+
+#[test]
+fn a_job_that_stops_at_its_last_record_finishes_all() {
+    let scene = &mut job();
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0! a-1 a-2 last-0");
+    scene.start_instance();
+    scene.wait_for_effects("last-0");
+    scene.instances[0].signal(Signal::SIGTERM);
+    let mut instance = stopping(scene);
+    drop(gate);
+    assert!(instance.wait().success());
+    assert_eq!(scene.effects(), "a-0 a-1 a-2 last-0");
+    assert!(scene.topic.is_acknowledged() && !instance.log().contains("to Kafka"));
+}
+
+#[test]
+fn a_job_identifies_the_rest_of_its_poll_and_reads_no_more() {
+    for concurrency in [1, 4] {
+        let (scene, folder) = (&mut job(), tempfile::tempdir().unwrap());
+        let registry = folder.path().join("registry");
+        scene.set("CONCURRENCY", concurrency);
+        scene.set("REGISTRY_FILE", registry.display());
+        let headers = [("id", "a-0"), ("schema", "1")];
+        scene.topic.send_to(0, "a", &headers, "1");
+        scene.topic.flush();
+        scene.start_instance();
+        scene.wait_for_log("will be repeated", 1);
+        scene.send_ids(0, "a-1");
+        scene.instances[0].signal(Signal::SIGTERM);
+        let mut instance = stopping(scene);
+        fs::write(registry, "").unwrap();
+        assert!(instance.wait().success());
+        assert_eq!(scene.effects(), "a-0");
+        assert_eq!(scene.topic.committed(0), Some(1));
+    }
+}
+
+#[test]
+fn the_shutdown_timeout_ends_a_job_with_a_warning() {
+    let scene = &mut job();
+    let _gate = scene.shut('!');
+    scene.set("SHUTDOWN_SECONDS", 1);
+    scene.send_ids(0, "a-0! a-1");
+    scene.start_instance();
+    scene.wait_until_read("a-1", 1);
+    expect_line(&scene.stop(), "WARN", UNFINISHED, 2);
+}
+
+/// The workers fail because they miss the inbox, which is back before the running handler ends.
+#[test]
+fn after_an_error_a_job_finishes_only_its_running_handlers() {
+    let scene = &mut job();
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0! a-1 a-2");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&gate);
+    scene.wait_until_read("a-2", 1);
+    scene.execute("ALTER SCHEMA inbox RENAME TO gone");
+    let mut instance = stopping(scene);
+    scene.execute("ALTER SCHEMA gone RENAME TO inbox");
+    drop(gate);
+    assert!(!instance.wait().success());
+    expect_line(&instance.log(), "WARN", UNFINISHED, 2);
+    assert_eq!(scene.effects(), "a-0");
+}
