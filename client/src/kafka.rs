@@ -190,6 +190,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             consumer: consumer.policy.name.clone(),
             offsets: Arc::default(),
             starts_at_end: settings::starts_at_end(&config)?,
+            fetch_wait: settings::fetch_wait(&config)?,
         };
         let kafka = context::connect(config, context, group)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;

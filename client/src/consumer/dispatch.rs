@@ -4,6 +4,7 @@
 //! one message, a batch or a list.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -19,7 +20,7 @@ use tracing::warn;
 use super::{
     Consumer, Pool,
     bounds::{Held, Progress},
-    caution::Caution,
+    caution::{Caution, Running},
     concurrency::{most_tasks, share_size},
     offsets::{Offsets, Ticket},
     queue::{Arrival, Key, Number, Queue, Size},
@@ -70,8 +71,8 @@ struct State {
     queue: Queue<Job<'static>, Ticket>,
     progress: Progress,
     caution: Caution,
-    /// When each running share was taken, oldest first.
-    starts: Vec<Instant>,
+    /// The running shares, each with the value of `takes` that it has got.
+    running: BTreeMap<u64, Running>,
     /// How many shares were ever taken.
     takes: u64,
     tasks: usize,
@@ -120,7 +121,7 @@ impl<P: Pool> Dispatcher<P> {
                 queue: Queue::new(),
                 progress: Progress::default(),
                 caution: Caution::default(),
-                starts: Vec::new(),
+                running: BTreeMap::new(),
                 takes: 0,
                 tasks: 0,
                 coming: 0,
@@ -274,7 +275,11 @@ impl<P: Pool> Dispatcher<P> {
             true => (Duration::ZERO, queue.count_unfinished().min(batch_size)),
             false => (LIST_INTERVAL.saturating_sub(state.taken_at.elapsed()), 0),
         };
-        interval.max(state.caution.wait(&state.starts, messages, Instant::now()))
+        interval.max(
+            state
+                .caution
+                .wait(state.running.values(), messages, Instant::now()),
+        )
     }
 
     /// Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that.

@@ -111,6 +111,10 @@ impl<M, T> Queue<M, T> {
         self.ready.len()
     }
 
+    pub(super) fn count_aside(&self) -> usize {
+        self.aside.len()
+    }
+
     pub(super) fn count_taken(&self) -> usize {
         self.taken
     }

@@ -3,6 +3,7 @@
 //! A rebalance's callback runs inside the loop's poll. It can wait for a broker, but never for a handler.
 
 use std::{
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -27,6 +28,8 @@ pub(super) struct Group {
     pub(super) offsets: Arc<Mutex<Offsets>>,
     /// Whether `auto.offset.reset` is `latest`.
     pub(super) starts_at_end: bool,
+    /// How long a request can queue behind a fetch.
+    pub(super) fetch_wait: Duration,
 }
 
 impl Group {
@@ -50,11 +53,9 @@ impl Group {
     /// Auto-commit, a rebalance or the end of the client then commits the offsets. A partition refuses its offset if it
     /// is about to be revoked, or is not yet fully assigned.
     pub(super) fn store<C: ConsumerContext>(&self, kafka: &impl Consumer<C>) {
-        lock(&self.offsets).store_due(|(topic, partition), offset| {
-            let mut list = TopicPartitionList::new();
-            list.add_partition_offset(topic, partition, Offset::Offset(offset))
-                .and_then(|()| kafka.store_offsets(&list))
-                .is_ok()
+        lock(&self.offsets).store_due(|place, offset| {
+            let list = list_of([(place, Offset::Offset(offset))]);
+            list.and_then(|it| kafka.store_offsets(&it)).is_ok()
         });
     }
 
@@ -63,66 +64,88 @@ impl Group {
         let places = Vec::from_iter(elements.iter().map(|it| (it.topic(), it.partition())));
         let needs_offset =
             |place: &Place<'_>| self.starts_at_end || lock(&self.offsets).has_progress_in(*place);
-        let committed = look_up(places.iter().copied().filter(needs_offset), |list| {
-            kafka.committed_offsets(list, LOOKUP)
-        });
-        let starts = match &committed {
-            Ok(committed) if self.starts_at_end => commit_starts(kafka, committed),
-            Err(error) if self.starts_at_end => Err(error.clone()),
-            _ => Ok(TopicPartitionList::new()),
+        let wanted = Vec::from_iter(places.iter().copied().filter(needs_offset));
+        let mut committed = look_up(&wanted, |list| kafka.committed_offsets(list, LOOKUP));
+        let missing = Vec::from_iter(committed.extract_if(|_, offset| *offset < 0).map(|it| it.0));
+        let starts = match self.starts_at_end {
+            true => self.commit_starts(kafka, missing),
+            false => HashMap::new(),
         };
-        if let Err(error) = &starts {
+
+        let mut unknown = Vec::new();
+        for place in places {
+            let [committed, start] = [&committed, &starts].map(|it| it.get(&place).copied());
+            lock(&self.offsets).assign(place, committed, start);
+            if self.starts_at_end && committed.or(start).is_none() {
+                unknown.push(format!("{}-{}", place.0, place.1));
+            }
+        }
+        if !unknown.is_empty() {
+            let partitions = unknown.join(", ");
             warn!(
                 consumer = self.consumer,
-                %error,
+                partitions,
                 "cannot look up where new partitions start, so a restart before their first record can skip records"
             );
         }
-        let mut offsets = lock(&self.offsets);
-        for place in places {
-            let [committed, start] = [&committed, &starts].map(|it| offset_in(it, place));
-            offsets.assign(place, committed, start);
+    }
+
+    /// Commits the end of each partition that it can look up, and returns those ends. It asks for fresh metadata first,
+    /// because a lookup fails as a whole if one partition is new to the client, or has no leader.
+    fn commit_starts<'t, C: ConsumerContext>(
+        &self,
+        kafka: &impl Consumer<C>,
+        mut places: Vec<Place<'t>>,
+    ) -> HashMap<Place<'t>, i64> {
+        let (limit, mut with_leader) = (LOOKUP + self.fetch_wait, HashSet::new());
+        for topic in HashSet::<_>::from_iter(places.iter().map(|it| it.0)) {
+            let Ok(metadata) = kafka.fetch_metadata(Some(topic), limit) else {
+                break;
+            };
+            let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
+            with_leader.extend(
+                partitions
+                    .filter(|it| it.leader() >= 0)
+                    .map(|it| (topic, it.id())),
+            );
         }
+        places.retain(|it| with_leader.contains(it));
+        let starts = look_up(&places, |list| kafka.offsets_for_times(list, limit));
+        if !starts.is_empty() {
+            // librdkafka fetches only when this commit is answered. If it fails, `store` repeats it.
+            let offsets = starts
+                .iter()
+                .map(|(&place, &it)| (place, Offset::Offset(it)));
+            _ = list_of(offsets).and_then(|it| kafka.commit(&it, CommitMode::Async));
+        }
+        starts
     }
 }
 
-/// Commits the end of each partition that has no offset, and returns those ends. librdkafka fetches only when that
-/// commit is answered. If it fails, [`Group::store`] repeats it.
-fn commit_starts<C: ConsumerContext>(
-    kafka: &impl Consumer<C>,
-    committed: &TopicPartitionList,
-) -> KafkaResult<TopicPartitionList> {
-    let elements = committed.elements();
-    let missing = elements.iter().filter(|it| it.offset() == Offset::Invalid);
-    let starts = look_up(missing.map(|it| (it.topic(), it.partition())), |list| {
-        kafka.offsets_for_times(list, LOOKUP)
-    })?;
-    if starts.count() > 0 {
-        kafka.commit(&starts, CommitMode::Async)?;
-    }
-    Ok(starts)
-}
-
-/// Asks for all partitions at once. `offsets_for_times` takes `Offset::End` as the time, and `committed_offsets`
-/// ignores it.
+/// Returns the offsets that it gets. `offsets_for_times` takes `Offset::End` as the time, and `committed_offsets` ignores
+/// it.
 fn look_up<'t>(
-    places: impl Iterator<Item = Place<'t>>,
+    places: &[Place<'t>],
     call: impl FnOnce(TopicPartitionList) -> KafkaResult<TopicPartitionList>,
+) -> HashMap<Place<'t>, i64> {
+    if places.is_empty() {
+        return HashMap::new();
+    }
+    let found = list_of(places.iter().map(|&it| (it, Offset::End))).and_then(call);
+    let with_offset = |&place: &Place<'t>| {
+        let element = found.as_ref().ok()?.find_partition(place.0, place.1)?;
+        element.error().ok()?;
+        Some((place, element.offset().to_raw()?))
+    };
+    places.iter().filter_map(with_offset).collect()
+}
+
+fn list_of<'t>(
+    offsets: impl IntoIterator<Item = (Place<'t>, Offset)>,
 ) -> KafkaResult<TopicPartitionList> {
     let mut list = TopicPartitionList::new();
-    for (topic, partition) in places {
-        list.add_partition_offset(topic, partition, Offset::End)?;
+    for ((topic, partition), offset) in offsets {
+        list.add_partition_offset(topic, partition, offset)?;
     }
-    let found = if list.count() > 0 { call(list)? } else { list };
-    found.elements().iter().try_for_each(|it| it.error())?;
-    Ok(found)
-}
-
-fn offset_in(list: &KafkaResult<TopicPartitionList>, (topic, partition): Place<'_>) -> Option<i64> {
-    let offset = list
-        .as_ref()
-        .ok()?
-        .find_partition(topic, partition)?
-        .offset();
-    offset.to_raw().filter(|&it| it >= 0)
+    Ok(list)
 }

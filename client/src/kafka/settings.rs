@@ -1,5 +1,7 @@
 //! The settings of librdkafka that the Kafka loop needs.
 
+use std::time::Duration;
+
 use rdkafka::{ClientConfig, error::KafkaError};
 
 use super::Error;
@@ -67,6 +69,14 @@ pub(super) fn complete(config: &ClientConfig) -> Result<ClientConfig, Error> {
 pub(super) fn starts_at_end(config: &ClientConfig) -> Result<bool, Error> {
     let reset = config.create_native_config()?.get("auto.offset.reset")?;
     Ok(reset.trim_end_matches('\0') == "largest")
+}
+
+/// Returns how long a broker may keep a fetch waiting.
+pub(super) fn fetch_wait(config: &ClientConfig) -> Result<Duration, Error> {
+    let millis = config.create_native_config()?.get("fetch.wait.max.ms")?;
+    Ok(Duration::from_millis(
+        millis.trim_end_matches('\0').parse().unwrap_or(0),
+    ))
 }
 
 /// Removes the value from the error about a setting that rdkafka has refused. The value can be a password, for example

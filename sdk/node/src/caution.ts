@@ -9,9 +9,17 @@ import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 const CAUTION_MS = 600_000;
 const SLOW_LIST_MS = 5000;
 
+/** A list, until all its parts have run. */
+export interface Running {
+  /** When it has started, or when its last transaction has ended. */
+  activeAt: number;
+  /** Whether it has conflicted, and now runs in parts. */
+  hasConflicted: boolean;
+}
+
 /** Times are those of now(), which the caller reads. */
 export class Caution {
-  /** How long the last successful list has taken. */
+  /** How long the last successful list has taken, with all its parts. */
   lastListMs = 0;
   #beganAt = -Infinity;
 
@@ -23,12 +31,20 @@ export class Caution {
     if (!this.covers(time)) this.#beganAt = time;
   }
 
+  /** Returns whether a list has conflicted while the parts of another ran. Its own parts would go on fighting those. */
+  mustGiveWay(takenAt: number, others: readonly Running[]): boolean {
+    return this.covers(takenAt) && others.some((it) => it.hasConflicted && it.activeAt >= takenAt);
+  }
+
   /**
-   * Returns when another list may start beside those that have started at these times, with so many messages in all. A
-   * list no longer counts once it is unusually slow. It may wait for a lock, and must not hold back all other keys.
+   * Returns when another list may start beside the running ones, with so many messages in all.
+   *
+   * None starts beside a list that has conflicted, so that its parts can finish. A list no longer counts once its
+   * transaction is unusually slow. It may wait for a lock, and must not hold back all other keys.
    */
-  nextListAt(starts: number[], messages: number): number {
-    const most = Math.max(Math.floor(messages / MIN_MESSAGES_PER_TASK), 1);
-    return (starts.sort((a, b) => a - b).at(-most) ?? -Infinity) + Math.max(SLOW_LIST_MS, 2 * this.lastListMs);
+  nextListAt(running: readonly Running[], messages: number): number {
+    const starts = running.map((it) => it.activeAt).sort((a, b) => a - b);
+    const most = running.some((it) => it.hasConflicted) ? 1 : Math.max(Math.floor(messages / MIN_MESSAGES_PER_TASK), 1);
+    return (starts.at(-most) ?? -Infinity) + Math.max(SLOW_LIST_MS, 2 * this.lastListMs);
   }
 }

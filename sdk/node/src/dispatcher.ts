@@ -10,7 +10,7 @@
 import type { Pool } from "pg";
 import { boundOf, Stall } from "./bounds.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
-import { Caution } from "./caution.js";
+import { Caution, type Running } from "./caution.js";
 import { keysOf, maxTasks, shareSize } from "./concurrency.js";
 import { sqlstateOf } from "./errors.js";
 import type { Offsets, Ticket } from "./kafka-offsets.js";
@@ -34,7 +34,7 @@ export const REPEAT_MS = 1000;
 const LIST_INTERVAL_MS = 20;
 
 /** What a task has taken from the queue. It has no jobs between two shares. */
-interface Share {
+interface Share extends Running {
   readonly jobs: Job[];
   takenAt: number;
   /** Whether another share has run beside it. */
@@ -187,7 +187,7 @@ export class Dispatcher {
     const dueAt = isLong ? -Infinity : this.#takenAt + LIST_INTERVAL_MS;
     if (!this.#caution.covers(now())) return dueAt;
     const messages = isLong ? Math.min(this.#queue.unfinishedCount, batchSize) : 0;
-    return Math.max(dueAt, this.#caution.nextListAt(Array.from(this.#shares, (it) => it.takenAt), messages));
+    return Math.max(dueAt, this.#caution.nextListAt([...this.#shares], messages));
   }
 
   /** Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that. */
@@ -203,7 +203,7 @@ export class Dispatcher {
   /** Never rejects. The share outlives each error, so that its messages always go back to the queue. */
   async #runTask(): Promise<void> {
     const caller = this.#newCaller();
-    const share: Share = { jobs: [], takenAt: -Infinity, hasCompany: false };
+    const share: Share = { jobs: [], takenAt: -Infinity, activeAt: -Infinity, hasCompany: false, hasConflicted: false };
     try {
       for (let goesOn = true; goesOn; ) {
         const outcomes = await caller.run(() => caller.note(this.#transact(share)), this.#halt);
@@ -238,13 +238,14 @@ export class Dispatcher {
     first.hasConflicted = false;
     this.#transactions++;
     const outcomes = await this.#processor.processNext(share.jobs, connected).finally(() => this.#transactions--);
-    this.#noteSpeed(outcomes, Math.max(now() - start, 1)); // tests freeze clocks
+    this.#noteSpeed(share, outcomes, Math.max(now() - start, 1)); // tests freeze clocks
     return outcomes;
   }
 
   #take(share: Share): void {
     share.jobs.push(...this.#queue.take(this.#shareSize));
-    share.takenAt = this.#takenAt = now();
+    share.takenAt = share.activeAt = this.#takenAt = now();
+    share.hasConflicted = false;
     this.#shares.add(share);
     for (const it of this.#shares) it.hasCompany = this.#shares.size > 1;
     this.#keep(share, this.#processor.nextLength(share.jobs));
@@ -261,18 +262,21 @@ export class Dispatcher {
     this.#changed.ring();
   }
 
-  #noteSpeed(outcomes: Outcome[], ms: number): void {
+  #noteSpeed(share: Share, outcomes: Outcome[], ms: number): void {
     const processed = outcomes.filter((it) => it === "processed").length;
     this.#fitting = Math.floor(((processed / ms) * (this.#settings.timeoutMs ?? 0)) / 2);
-    if (processed > 0) this.#caution.lastListMs = ms;
+    share.activeAt = now();
+    if (processed > 0) this.#caution.lastListMs = share.activeAt - share.takenAt;
   }
 
-  /**
-   * Returns whether a list has conflicted beside more lists than will run from now on. It then goes back whole, because
-   * its parts would conflict with those of the others again.
-   */
-  #noteConflict({ jobs, takenAt, hasCompany }: Share): boolean {
-    if (!this.#settings.isBulk || !jobs[0]?.hasConflicted || !hasCompany || this.#caution.covers(takenAt)) return false;
+  /** Returns whether a list has conflicted and goes back whole, because its parts would conflict with other lists again. */
+  #noteConflict(share: Share): boolean {
+    if (!this.#settings.isBulk || !share.jobs[0]?.hasConflicted) return false;
+    if (!share.hasCompany || this.#caution.covers(share.takenAt)) {
+      const givesWay = this.#caution.mustGiveWay(share.takenAt, [...this.#shares].filter((it) => it !== share));
+      share.hasConflicted = !givesWay;
+      return givesWay;
+    }
     this.#caution.begin(now());
     const advice = ": let the handler lock its rows in sorted order, at READ COMMITTED";
     warnOnce(this.#settings, "lists have conflicted with each other, so fewer run at once for ten minutes", advice);
@@ -316,13 +320,13 @@ export class Dispatcher {
    */
   #setAside(share: Share, error: unknown): void {
     this.#keep(share, 1);
+    if (this.#queue.asideCount === 0) this.#retryAt = now() + REPEAT_MS;
     for (const job of share.jobs.splice(0)) {
       forgetSearch(job);
       job.runsAlone = "failed";
       const isNews = this.#queue.setAside(job);
       this.#isFailing ||= isNews && !sqlstateOf(error)?.startsWith("22");
     }
-    this.#retryAt = now() + REPEAT_MS;
     this.#warnOnceASecond(error);
   }
 

@@ -22,6 +22,7 @@ export class Commits {
   readonly #starts = new Map<string, bigint>();
   /** Whether an assigned partition may start at its end, and have no offset in Kafka yet. */
   #mayLackOffsets = false;
+  #stream: Stream | undefined;
   #memberId: string | null = null;
   /** The offsets of the running commit. */
   #committing: Offset[] = [];
@@ -39,6 +40,7 @@ export class Commits {
       if (memberId !== this.#memberId) this.#loseAll();
       this.#memberId = memberId;
       offsets.revoke(() => true);
+      if (this.#stream) internals.resetPositions(this.#stream, this.#starts);
     });
     kafka.on("consumer:heartbeat:error", ({ error }) => isExpulsion(error) && this.#loseAll());
     kafka.on("consumer:heartbeat:end", () => this.#revokeMoved());
@@ -49,11 +51,13 @@ export class Commits {
    * positions, which `takeOldRecords` must give their tickets first.
    */
   watch(stream: Stream, startsAtEnd: boolean, takeOldRecords: () => void): void {
-    if (startsAtEnd) this.#internals.shareStarts(stream, this.#starts);
+    this.#stream = stream;
+    this.#internals.resetPositions(stream, this.#starts);
     stream.on("offsets", () => {
       takeOldRecords();
       for (const [place, start] of this.#internals.startsOf(stream)) this.#offsets.assign(place, start);
       if (!startsAtEnd) return;
+      this.#internals.noteStarts(stream, this.#starts);
       this.#mayLackOffsets = true;
       this.startsCommitted = this.commit();
     });

@@ -89,14 +89,17 @@ export class Internals {
   }
 
   /**
-   * Makes a new stream start at `starts` where no offset is committed. If it starts another partition, its first offset
-   * is added to `starts`, for the next stream.
+   * Makes the stream start at `starts` where no offset is committed, and otherwise by its fallbackMode. Call it before the
+   * stream looks up its offsets. After a rebalance, it would go on behind the records that it has fetched.
    */
-  shareStarts(stream: Stream, starts: Map<string, bigint>): void {
+  resetPositions(stream: Stream, starts: ReadonlyMap<string, bigint>): void {
+    stream.offsetsToFetch.clear();
     for (const [key, offset] of starts) stream.offsetsToFetch.set(key, offset);
-    stream.on("offsets", () => {
-      for (const [key, offset] of stream.offsetsToFetch) if (!starts.has(key)) starts.set(key, offset);
-    });
+  }
+
+  /** Adds the position of each partition that `starts` lacks. */
+  noteStarts(stream: Stream, starts: Map<string, bigint>): void {
+    for (const [key, offset] of stream.offsetsToFetch) if (!starts.has(key)) starts.set(key, offset);
   }
 }
 

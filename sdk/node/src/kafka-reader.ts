@@ -85,7 +85,7 @@ export class Reader {
     kafka.on("consumer:heartbeat:error", ({ error }) => this.#onError(error));
     kafka.on("consumer:heartbeat:stalled", ({ lastError }) => this.#onError(lastError ?? new Error("the heartbeats have stalled")));
     kafka.on("consumer:heartbeat:end", () => {
-      if (!this.#stream || this.#interruption.signal.aborted) return;
+      if (!this.#stream || this.#giveUp.signal.aborted) return;
       const upkeep = (): Promise<void> => this.#commits.commit().then(() => this.#rejoinIfGrown());
       this.#upkeep ??= upkeep().catch(this.#onError).finally(() => (this.#upkeep = undefined));
     });

@@ -118,9 +118,9 @@ def got_no_connection(error: BaseException) -> bool:
     return any(NO_CONNECTION in getattr(it, "__notes__", ()) for it in causes(error))
 
 
-def note_record(error: BaseException, headers: Mapping[str, object] | None) -> None:
+def note_record(error: BaseException, headers: object) -> None:
     """Lets the Kafka loop's log name the record for which the inbox has raised, also through process_batch()."""
-    if (record := (headers or {}).get("kafka_record")) and not noted_record(error):
+    if isinstance(headers, Mapping) and (record := headers.get("kafka_record")) and not noted_record(error):
         error.add_note(f"{AT_RECORD}{record}")
 
 

@@ -1,5 +1,6 @@
 """What kafka.consume() does at its stop with the records that it has read (K1). An id's first letter is its Kafka key."""
 
+import asyncio
 import logging
 from collections.abc import Iterator
 from datetime import timedelta
@@ -117,3 +118,22 @@ def test_after_an_error_only_the_running_handlers_finish(name: str, topic: Topic
         consumer.work = stack.adapt(work)
         stack.run(consume(consumer, topic.config, [topic.name], stop=topic.stop, finish_on_stop=True))
     assert (ledger(), topic.committed(), lines_about_the_rest(caplog)) == (["a1"], 1, [("WARNING", f"{UNFINISHED}2")])
+
+
+def test_a_cancelled_task_names_what_it_leaves_too(topic: Topic, caplog: LogCaptureFixture) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        tasks[0].cancel()
+        await asyncio.Event().wait()
+
+    async def main() -> None:
+        consumer = stack.consumer("billing", handle, concurrency=2, shutdown_timeout=timedelta(0))
+        call = consume(consumer, topic.config, [topic.name], stop=asyncio.Event(), finish_on_stop=True)
+        tasks.append(asyncio.create_task(call))
+        with raises(asyncio.CancelledError):
+            await tasks[0]
+
+    tasks: list[asyncio.Task[None]] = []
+    topic.send_ids("a1")
+    with started("asyncpg", size=4) as stack:
+        stack.run(main())
+    assert lines_about_the_rest(caplog) == [("WARNING", UNFINISHED + "1")]

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
 
-from pytest import LogCaptureFixture, fixture, mark
+from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
 
 from stacks import started
@@ -92,3 +92,10 @@ def test_one_warning_names_the_bound_and_the_oldest_record(name: str, topic: Top
         consumer = stack.consumer("billing", handle, concurrency=2, lease=lease, poll_interval=lease)
         topic.consume_while(stack, consumer, scene)
     assert caplog.text.count(warning) == 1
+
+
+def test_headers_that_are_a_list_do_not_hide_the_error() -> None:
+    """The client looks into the headers for the record's name."""
+    headers: Any = [["kafka_record", "orders-0@0"]]
+    with started("psycopg2", size=2) as stack, raises(Exception, match="missing"):
+        stack.consumer("billing", stack.book, schema="missing").process(Message("a", headers=headers))

@@ -14,6 +14,7 @@ use super::{Dispatcher, PAUSE, State};
 use crate::{
     consumer::{
         Outcome, Pool,
+        caution::Running,
         concurrency::{Interruption, connect_with_permit},
         queue::Number,
     },
@@ -36,10 +37,11 @@ use crate::{
 struct Share {
     numbers: Vec<Number>,
     jobs: Vec<Job<'static>>,
-    /// `None` between two shares.
+    /// Its key in `State::running`.
+    take: u64,
     taken_at: Option<Instant>,
-    /// If no other share was running when this one was taken, the value of `State::takes` at that time.
-    alone_at_take: Option<u64>,
+    /// Whether no other share was running when this one was taken.
+    began_alone: bool,
 }
 
 impl State {
@@ -50,9 +52,8 @@ impl State {
             job.marks = Marks::default();
             self.queue.give_back(number, job);
         }
-        let ended = share.taken_at.take_if(|_| count == 0);
-        if let Some(place) = self.starts.iter().position(|&it| Some(it) == ended) {
-            self.starts.remove(place);
+        if count == 0 {
+            self.running.remove(&share.take);
         }
     }
 }
@@ -104,7 +105,7 @@ impl<P: Pool> Dispatcher<P> {
                 .await
                 .inspect_err(|error| permit.note(Some(error)))
                 .map_err(Interruption::Failed)?;
-            self.note_speed(&outcomes, start.elapsed());
+            self.note_speed(share, &outcomes, start.elapsed());
             let goes_back_whole = self.note_conflict(share);
             // A batch or a list also fails without an error in an outage.
             if !outcomes.is_empty() {
@@ -133,9 +134,13 @@ impl<P: Pool> Dispatcher<P> {
             let taken = state.queue.take(self.share_size(state));
             (share.numbers, share.jobs) = taken.into_iter().unzip();
             (state.taken_at, state.takes) = (Instant::now(), state.takes + 1);
-            share.taken_at = Some(state.taken_at);
-            share.alone_at_take = state.starts.is_empty().then_some(state.takes);
-            state.starts.push(state.taken_at);
+            (share.take, share.taken_at) = (state.takes, Some(state.taken_at));
+            share.began_alone = state.running.is_empty();
+            let running = Running {
+                active_at: state.taken_at,
+                has_conflicted: false,
+            };
+            state.running.insert(share.take, running);
             let length = next_length(&self.consumer.policy, &self.consumer.size, &share.jobs);
             state.keep(share, length);
             state.coming = state.coming.saturating_sub(1).min(self.shares_due(state));
@@ -143,7 +148,7 @@ impl<P: Pool> Dispatcher<P> {
         })
     }
 
-    fn note_speed(&self, outcomes: &[Outcome], took: Duration) {
+    fn note_speed(&self, share: &Share, outcomes: &[Outcome], took: Duration) {
         let policy = &self.consumer.policy;
         if !policy.is_bulk {
             return;
@@ -153,22 +158,31 @@ impl<P: Pool> Dispatcher<P> {
         if let Some(timeout) = policy.timeout {
             state.fitting = (processed as f64 * timeout.div_duration_f64(took) / 2.0) as usize;
         }
-        if processed > 0 {
-            state.caution.last_list = took;
+        if let Some(running) = state.running.get_mut(&share.take) {
+            running.active_at = Instant::now();
+        }
+        if let Some(taken_at) = share.taken_at.filter(|_| processed > 0) {
+            state.caution.last_list = taken_at.elapsed();
         }
     }
 
-    /// Returns whether a list has conflicted beside more lists than will run from now on. It then goes back whole,
-    /// because its parts would conflict with those of the others again.
+    /// Returns whether a list has conflicted and goes back whole, because its parts would conflict with other lists
+    /// again.
     fn note_conflict(&self, share: &mut Share) -> bool {
         let (policy, first) = (&self.consumer.policy, share.jobs.first_mut());
         if !(policy.is_bulk && first.is_some_and(|it| mem::take(&mut it.has_conflicted))) {
             return false;
         }
         let mut state = lock(&self.state);
-        let was_alone = share.alone_at_take == Some(state.takes);
-        if was_alone || share.taken_at.is_some_and(|it| state.caution.covers(it)) {
-            return false;
+        let taken_at = share.taken_at.unwrap_or_else(Instant::now);
+        let was_alone = share.began_alone && share.take == state.takes;
+        if was_alone || state.caution.covers(taken_at) {
+            let others = state.running.iter().filter(|it| *it.0 != share.take);
+            let gives_way = state.caution.must_give_way(taken_at, others.map(|it| it.1));
+            if let Some(running) = state.running.get_mut(&share.take) {
+                running.has_conflicted = !gives_way;
+            }
+            return gives_way;
         }
         let is_first = state.caution.begin(Instant::now());
         drop(state);
@@ -240,6 +254,9 @@ impl<P: Pool> Dispatcher<P> {
     fn set_aside(&self, share: &mut Share, error: &Error) {
         self.change(|state| {
             state.keep(share, 1);
+            if state.queue.count_aside() == 0 {
+                state.retry_at = Instant::now() + PAUSE;
+            }
             let mut is_news = true;
             if let Some((number, mut job)) = share.numbers.pop().zip(share.jobs.pop()) {
                 job.marks = Marks::default();
@@ -247,7 +264,6 @@ impl<P: Pool> Dispatcher<P> {
                 is_news = state.queue.set_aside(number, job);
             }
             state.is_failing |= is_news && !error.sqlstate().is_some_and(|it| it.starts_with("22"));
-            state.retry_at = Instant::now() + PAUSE;
         });
         self.warn_once_a_second(error);
     }

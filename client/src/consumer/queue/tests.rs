@@ -141,6 +141,7 @@ impl World {
         );
         let bytes: usize = self.unfinished().map(|it| self.model[it].1).sum();
         assert_eq!(self.queue.bytes(), bytes);
+        assert_eq!(self.queue.count_aside(), self.aside.len());
         assert_eq!(self.queue.count_unfinished(), self.unfinished().count());
         let taken: usize = self.shares.iter().map(VecDeque::len).sum();
         assert_eq!(self.queue.count_taken(), taken);

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import type pg from "pg";
 import { bulk, type Message } from "sequential-inbox";
+import { internal } from "../internals.js";
 import { billing, column, ledger, memoryLogger } from "../support.js";
 import { Broker } from "./broker.js";
 import { booked, Holding, many, records } from "./scenes.js";
@@ -64,4 +65,28 @@ test("a list that hangs after a conflict holds back no other", async (t) => {
   await booked(service, 402);
   holding.release();
   await service.until(() => broker.committed[0] === 403);
+});
+
+test("no list starts beside the parts of one that has conflicted, although they take long together", async (t) => {
+  const [broker, lengths] = [await Broker.start(t), [] as number[]];
+  let time = 0;
+  t.mock.method(performance, "now", () => (time += 0.001));
+  // Two lists of 200 begin the caution, which still allows two. The third call fails, and each of its parts takes 4 seconds.
+  const handle = bulk(async (db, messages) => {
+    const call = lengths.push(messages.length);
+    if (call <= 2) await service.until(() => lengths.length >= 2);
+    if (call === 3 || call === 4) await service.until(() => lengths.length > call);
+    if (call > 4) time += 4000;
+    if (call <= 3) await db.query("DO 'BEGIN RAISE deadlock_detected; END'");
+  });
+  broker.send(0, many(600, {}));
+  const service: Service = new Service(t, billing(handle, { concurrency: 2, batchSize: 200, logger: memoryLogger() }), broker.options);
+  await service.until(() => broker.committed[0] === 600);
+  assert.deepEqual(lengths, [...Array(4).fill(200), ...Array(8).fill(25), 200]);
+});
+
+test("only one list runs in parts, unless that hangs", () => {
+  const [caution, loser] = [new (internal("caution").Caution)(), { activeAt: 30, hasConflicted: true }];
+  caution.begin(10);
+  assert.deepEqual([9, 29, 31].map((takenAt) => caution.mustGiveWay(takenAt, [loser])), [false, true, false]);
 });

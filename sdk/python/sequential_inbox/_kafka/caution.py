@@ -5,6 +5,8 @@ have a row in common. For a while, the loop then runs only as many lists at once
 """
 
 import math
+from collections.abc import Iterable
+from dataclasses import dataclass
 
 from .._concurrency import BULK_MESSAGES_PER_TASK
 
@@ -12,12 +14,20 @@ CAUTION_SECONDS = 600
 SLOW_LIST_SECONDS = 5
 
 
+@dataclass
+class Running:
+    """A list, until all its parts have run."""
+
+    active_at: float  # when it has started, or when its last transaction has ended
+    has_conflicted: bool = False  # and now runs in parts
+
+
 class Caution:
     """Times are those of time.monotonic(), which the caller reads."""
 
     def __init__(self) -> None:
         self.began_at = -math.inf
-        self.last_list_seconds = 0.0  # how long the last successful list has taken
+        self.last_list_seconds = 0.0  # how long the last successful list has taken, with all its parts
 
     def has_begun(self) -> bool:
         return self.began_at > -math.inf
@@ -29,12 +39,18 @@ class Caution:
         if not self.covers(now):
             self.began_at = now
 
-    def next_list_at(self, starts: list[float], messages: int) -> float:
-        """Returns when another list may start beside those that have started at these times, with so many messages in all.
+    def must_give_way(self, taken_at: float, others: Iterable[Running]) -> bool:
+        """Returns whether a list has conflicted while the parts of another ran. Its own parts would go on fighting those."""
+        return self.covers(taken_at) and any(it.has_conflicted and it.active_at >= taken_at for it in others)
 
-        A list no longer counts once it is unusually slow. It may wait for a lock, and must not hold back all other keys.
+    def next_list_at(self, running: list[Running], messages: int) -> float:
+        """Returns when another list may start beside the running ones, with so many messages in all.
+
+        None starts beside a list that has conflicted, so that its parts can finish. A list no longer counts once its
+        transaction is unusually slow. It may wait for a lock, and must not hold back all other keys.
         """
-        most = max(messages // BULK_MESSAGES_PER_TASK, 1)
+        starts = sorted(it.active_at for it in running)
+        most = 1 if any(it.has_conflicted for it in running) else max(messages // BULK_MESSAGES_PER_TASK, 1)
         if len(starts) < most:
             return -math.inf
-        return sorted(starts)[-most] + max(SLOW_LIST_SECONDS, 2 * self.last_list_seconds)
+        return starts[-most] + max(SLOW_LIST_SECONDS, 2 * self.last_list_seconds)

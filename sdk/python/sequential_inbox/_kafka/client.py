@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from .._message import Message
 from .identity import unidentified
 from .offsets import Offsets, Ticket
-from .settings import addresses, starts_at_end
+from .settings import addresses
 
 try:
     import confluent_kafka
@@ -42,7 +42,7 @@ class Client:
     def __init__(self, consumer: str, settings: dict[str, Any], topics: list[str]) -> None:
         self.consumer, self.settings, self.topics = consumer, settings, topics
         self.offsets = Offsets()
-        self.group = Group(consumer, self.offsets, starts_at_end(settings))
+        self.group = Group(consumer, self.offsets, settings)
         self.kafka: Any = None
         self.advised_at = -math.inf
 

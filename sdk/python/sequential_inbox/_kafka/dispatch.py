@@ -34,7 +34,7 @@ from .._styles import Event, Start, Task
 from .._transaction import on_begin
 from .._workers import TICK_SECONDS
 from .bounds import Bounds
-from .caution import Caution
+from .caution import Caution, Running
 from .identity import place
 from .offsets import Offsets, Ticket
 from .queue import Arrival, Entry, Queue
@@ -82,6 +82,7 @@ class Share:
     wake: Event  # ends its task's wait for a permit
     slot: int  # the index of the thread that runs its task
     taken_at: float
+    running: Running
     has_company: bool  # whether another share has run beside it
     is_in_transaction: bool = False  # not yet while it waits for a connection; and until its messages count as finished
 
@@ -219,8 +220,8 @@ class Dispatcher:
         is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, batch_size))
         due_at = now if is_long else self.taken_at + LIST_INTERVAL_SECONDS
         if self.caution.covers(now):
-            starts = [it.taken_at for it in self.shares if it.entries]
-            due_at = max(due_at, self.caution.next_list_at(starts, min(queue.unfinished, batch_size) if is_long else 0))
+            running = [it.running for it in self.shares if it.entries]
+            due_at = max(due_at, self.caution.next_list_at(running, min(queue.unfinished, batch_size) if is_long else 0))
         return due_at - now
 
     def take_share(self) -> Share:
@@ -233,7 +234,8 @@ class Dispatcher:
         entries = self.queue.take(share_size(consumer, size, per_task), most)
         batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
         self.taken_at = time.monotonic()
-        share = Share(entries, batches, self.style.event(), heappop(self.free_slots), self.taken_at, bool(self.shares))
+        slot, has_company = heappop(self.free_slots), bool(self.shares)
+        share = Share(entries, batches, self.style.event(), slot, self.taken_at, Running(self.taken_at), has_company)
         if len(self.shares) == 1:  # of several, each has company already
             next(iter(self.shares)).has_company = True
         self.shares.add(share)
@@ -279,7 +281,7 @@ class Dispatcher:
                     start, first = time.perf_counter(), batches.todo[0]
                     first.has_conflicted = False
                     outcomes = [it for _, it in await caller.run(permit, batches.step())]
-                self.note_speed(outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
+                self.note_speed(share, outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
                 goes_back_whole = consumer._is_bulk() and first.has_conflicted and self.note_conflict(share)
                 await self.finish(share, outcomes)
                 share.is_in_transaction = False
@@ -291,21 +293,21 @@ class Dispatcher:
             if batches.exit:
                 raise batches.exit
 
-    def note_speed(self, outcomes: list[Outcome], seconds: float) -> None:
+    def note_speed(self, share: Share, outcomes: list[Outcome], seconds: float) -> None:
         processed = outcomes.count("processed")
         if timeout := self.consumer.timeout:
             self.fitting = int(processed / seconds * timeout.total_seconds() / 2)
+        share.running.active_at = time.monotonic()
         if processed:
-            self.caution.last_list_seconds = seconds
+            self.caution.last_list_seconds = share.running.active_at - share.taken_at
 
     def note_conflict(self, share: Share) -> bool:
-        """Returns whether the list has conflicted beside more lists than will run from now on.
-
-        It then goes back whole, because its parts would conflict with those of the others again.
-        """
+        """Returns whether the list goes back whole, because its parts would conflict with those of other lists again."""
         with self.lock:
             if not share.has_company or self.caution.covers(share.taken_at):
-                return False
+                gives_way = self.caution.must_give_way(share.taken_at, (it.running for it in self.shares if it is not share))
+                share.running.has_conflicted = not gives_way
+                return gives_way
             is_first = not self.caution.has_begun()
             self.caution.begin(time.monotonic())
         if is_first:
@@ -354,8 +356,9 @@ class Dispatcher:
             self.is_failing |= not (entry.was_set_aside or (sqlstate(error) or "").startswith("22"))
             entry.message.job.forget_lists()
             entry.message.job.runs_alone = True
+            if not self.queue.aside:
+                self.retry_at = time.monotonic() + REPEAT_SECONDS
             self.queue.set_aside(entry)
-            self.retry_at = time.monotonic() + REPEAT_SECONDS
         self.warn_once_a_second(error)
         self.style.close_connections()  # Django would keep one that has broken
 

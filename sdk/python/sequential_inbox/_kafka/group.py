@@ -4,12 +4,14 @@ Only the client's thread may call these methods. They can wait for a broker, but
 """
 
 import logging
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
 from confluent_kafka import OFFSET_END, KafkaException, TopicPartition
 
 from .offsets import Key, Offsets
+from .settings import fetch_wait_seconds, starts_at_end
 
 LOOKUP_SECONDS = 5  # a lookup holds up the rebalance
 NO_START = "%s: cannot look up where new partitions start, so a restart before their first record can skip records: %s"
@@ -18,25 +20,44 @@ log = logging.getLogger("sequential_inbox")
 
 
 class Group:
-    def __init__(self, consumer: str, offsets: Offsets, starts_at_end: bool) -> None:
-        self.consumer, self.offsets, self.starts_at_end = consumer, offsets, starts_at_end
+    def __init__(self, consumer: str, offsets: Offsets, settings: Mapping[str, Any]) -> None:
+        self.consumer, self.offsets, self.starts_at_end = consumer, offsets, starts_at_end(settings)
+        self.lookup_seconds = LOOKUP_SECONDS + fetch_wait_seconds(settings)  # a request can queue behind a fetch
 
     def on_assign(self, kafka: Any, partitions: list[Any]) -> None:
         keys = [(it.topic, it.partition) for it in partitions]
-        committed: dict[Key, int] = {}
-        starts: dict[Key, int] = {}
-        try:
-            committed = look_up(kafka.committed, [it for it in keys if self.starts_at_end or self.offsets.has_progress_in(it)])
-            if self.starts_at_end:
-                starts = look_up(kafka.offsets_for_times, [it for it, offset in committed.items() if offset < 0])
-            if starts:
-                # librdkafka fetches only when this commit is answered. If it fails, store() repeats it.
-                kafka.commit(offsets=[TopicPartition(*key, offset) for key, offset in starts.items()], asynchronous=True)
-        except KafkaException as error:
-            if self.starts_at_end:
-                log.warning(NO_START, self.consumer, error)
+        found = self.look_up(kafka.committed, [it for it in keys if self.starts_at_end or self.offsets.has_progress_in(it)])
+        committed = {key: offset for key, offset in found.items() if offset >= 0}
+        starts = self.commit_starts(kafka, [it for it in found if it not in committed]) if self.starts_at_end else {}
         for key in keys:
-            self.offsets.assign(key, offset if (offset := committed.get(key, -1)) >= 0 else None, starts.get(key))
+            self.offsets.assign(key, committed.get(key), starts.get(key))
+        if self.starts_at_end and (unknown := [it for it in keys if it not in committed and it not in starts]):
+            names = ", ".join(f"{topic}-{number}" for topic, number in unknown)
+            log.warning(NO_START, self.consumer, names)
+
+    def commit_starts(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
+        """Commits the end of each partition that it can look up, and returns those ends.
+
+        It asks for fresh metadata first, because a lookup fails as a whole if one partition is new to the client, or has no
+        leader.
+        """
+        with_leader: set[Key] = set()
+        with suppress(KafkaException):
+            for topic in {topic for topic, _ in keys}:
+                partitions = kafka.list_topics(topic, self.lookup_seconds).topics[topic].partitions
+                with_leader |= {(topic, it.id) for it in partitions.values() if it.leader >= 0}
+        if starts := self.look_up(kafka.offsets_for_times, [it for it in keys if it in with_leader]):
+            with suppress(KafkaException):  # librdkafka fetches only when this commit is answered; store() repeats it
+                kafka.commit(offsets=[TopicPartition(*key, offset) for key, offset in starts.items()], asynchronous=True)
+        return starts
+
+    def look_up(self, call: Any, keys: list[Key]) -> dict[Key, int]:
+        """Returns the offsets that it gets. offsets_for_times() takes OFFSET_END as the time, and committed() ignores it."""
+        try:
+            found = call([TopicPartition(*it, OFFSET_END) for it in keys], self.lookup_seconds) if keys else []
+        except KafkaException:
+            return {}
+        return {(it.topic, it.partition): it.offset for it in found if not it.error}
 
     def on_revoke(self, kafka: Any, partitions: list[Any]) -> None:
         self.store(kafka)  # librdkafka commits before it gives the partitions up
@@ -53,11 +74,3 @@ class Group:
             with suppress(KafkaException):  # the partition is about to be revoked, or is not yet fully assigned
                 kafka.store_offsets(offsets=[TopicPartition(*key, offset.value, leader_epoch=epoch)])
                 self.offsets.note_stored(key, offset)
-
-
-def look_up(call: Any, keys: list[Key]) -> dict[Key, int]:
-    """Asks for all partitions at once. offsets_for_times() takes OFFSET_END as the time, and committed() ignores it."""
-    found = call([TopicPartition(*it, OFFSET_END) for it in keys], LOOKUP_SECONDS) if keys else []
-    if error := next((it.error for it in found if it.error), None):
-        raise KafkaException(error)
-    return {(it.topic, it.partition): it.offset for it in found}

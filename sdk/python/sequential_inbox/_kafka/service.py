@@ -73,8 +73,8 @@ class Service:
                 await self.call_client(self.client.subscribe())
                 await self.run_both(start)
             finally:
+                self.log_unfinished(self.client.offsets.unfinished)
                 await self.leave_group()
-        self.log_unfinished(self.client.offsets.unfinished)
         if self.errors:
             raise self.errors[0]
 

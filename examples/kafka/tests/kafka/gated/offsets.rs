@@ -1,11 +1,14 @@
 //! Which offsets the loop commits (K2). The packages for Python and Node test the cases that need no real group.
 
 use nix::sys::signal::Signal;
+use serde_json::json;
 
 use super::{Scene, in_languages};
 
 in_languages!(latest_loses_nothing_at_a_restart: rust = Rust, python = Python, node = Node);
 in_languages!(latest_loses_nothing_without_concurrency: rust = Rust, python = Python, node = Node);
+in_languages!(latest_gives_added_partitions_an_offset: rust = Rust, python = Python);
+in_languages!(a_removal_before_the_first_commit_leaves_no_lag: node = Node);
 in_languages!(old_records_move_no_offset_after_a_removal: rust = Rust, python = Python, node = Node);
 in_languages!(old_records_move_the_offset_after_a_rebalance: rust = Rust, python = Python, node = Node);
 in_languages!(a_partition_returns_with_its_offset: rust = Rust, python = Python);
@@ -33,6 +36,34 @@ fn latest_loses_nothing_at_a_restart(scene: &mut Scene) {
 fn latest_loses_nothing_without_concurrency(scene: &mut Scene) {
     scene.set("CONCURRENCY", 1);
     latest_loses_nothing_at_a_restart(scene);
+}
+
+/// With the group protocol `consumer`, the broker assigns partitions that the client's cached metadata still lacks.
+fn latest_gives_added_partitions_an_offset(scene: &mut Scene) {
+    scene.settings.options = Some(json!({
+        "auto.offset.reset": "latest",
+        "group.protocol": "consumer",
+        "topic.metadata.refresh.interval.ms": "300000",
+    }));
+    scene.start_instance();
+    scene.wait_for_offset(0, 0);
+    scene.topic.double_partitions();
+    scene.wait_for_offset(23, 0);
+}
+
+/// Where no offset is committed, Node's Kafka library would go on behind the records that it has fetched. Their tickets
+/// no longer count after the removal, so nothing would ever be committed.
+fn a_removal_before_the_first_commit_leaves_no_lag(scene: &mut Scene) {
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0! a-1");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&gate);
+    scene.instances[0].signal(Signal::SIGSTOP);
+    scene.topic.reset_offset(1, 0); // Kafka allows that only when it has removed the member
+    scene.instances[0].signal(Signal::SIGCONT);
+    scene.wait_until_read("a-1", 2);
+    drop(gate);
+    scene.wait_for_offset(0, 2);
 }
 
 /// With `latest`, only a record that the instance reads shows that it has found the ends of its partitions.

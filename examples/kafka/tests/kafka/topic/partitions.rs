@@ -26,11 +26,12 @@ impl Topic {
 
     /// Returns `None` if the group has no offset for the partition.
     pub fn committed(&self, partition: i32) -> Option<i64> {
-        let all = wait_for("the group's offsets", || {
-            let all = self.partitions();
-            self.observer.committed_offsets(all, MOMENT).ok()
+        let found = wait_for("the group's offsets", || {
+            let mut list = TopicPartitionList::new();
+            list.add_partition(&self.name, partition);
+            self.observer.committed_offsets(list, MOMENT).ok()
         });
-        let offset = all.find_partition(&self.name, partition)?.offset();
+        let offset = found.find_partition(&self.name, partition)?.offset();
         offset.to_raw().filter(|&it| it >= 0)
     }
 
