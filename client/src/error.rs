@@ -44,7 +44,7 @@ pub enum Error {
     #[error("the connection was lost during COMMIT: {}", with_causes(.0))]
     CommitUnknown(#[source] HandlerError),
 
-    /// The inbox returned something unknown. It is probably newer than this crate.
+    /// The inbox returned something unknown. That is a bug, because a newer inbox keeps its answers.
     #[error("the inbox returned an unknown answer: {0}")]
     Answer(#[from] serde_json::Error),
 }

@@ -13,7 +13,7 @@ use std::{
     fmt,
     future::{Ready, pending, ready},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     thread,
     time::Duration,
 };
@@ -45,6 +45,7 @@ use crate::{
 mod advice;
 mod context;
 mod group;
+mod lookup;
 mod poll;
 mod record;
 mod settings;
@@ -191,6 +192,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             offsets: Arc::default(),
             starts_at_end: settings::starts_at_end(&config)?,
             fetch_wait: settings::fetch_wait(&config)?,
+            is_closing: false.into(),
         };
         let kafka = context::connect(config, context, group)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
@@ -395,6 +397,7 @@ async fn until_shutdown_timeout(policy: &Policy, stop: &CancellationToken, polli
 /// Commits the stored offsets, and leaves the group. That blocks a thread, and without a broker it lasts for the
 /// group's session timeout. The runtime would wait for `spawn_blocking` before it lets the process end.
 async fn close(kafka: Client<impl ConsumerContext + 'static>) {
+    kafka.context().group.is_closing.store(true, Relaxed);
     let (is_open, closed) = oneshot::channel::<()>();
     // If there is no thread to be had, this one drops both.
     _ = thread::Builder::new().spawn(move || drop((kafka, is_open)));

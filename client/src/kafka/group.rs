@@ -3,25 +3,25 @@
 //! A rebalance's callback runs inside the loop's poll. It can wait for a broker, but never for a handler.
 
 use std::{
-    collections::{HashMap, HashSet},
-    sync::{Arc, Mutex},
+    collections::HashMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{CommitMode, Consumer, ConsumerContext, Rebalance},
-    error::KafkaResult,
 };
 use tracing::warn;
 
+use super::lookup::{Lookup, list_of};
 use crate::{
     consumer::offsets::{Offsets, Place},
     lock::lock,
 };
-
-/// A lookup holds up the rebalance, and the thread that polls the loop.
-const LOOKUP: Duration = Duration::from_secs(5);
 
 pub(super) struct Group {
     pub(super) consumer: String,
@@ -30,6 +30,8 @@ pub(super) struct Group {
     pub(super) starts_at_end: bool,
     /// How long a request can queue behind a fetch.
     pub(super) fetch_wait: Duration,
+    /// A client that closes can still serve an assignment, but its lookups would get no answer.
+    pub(super) is_closing: AtomicBool,
 }
 
 impl Group {
@@ -39,6 +41,7 @@ impl Group {
         rebalance: &Rebalance<'_>,
     ) {
         match rebalance {
+            Rebalance::Assign(_) if self.is_closing.load(Relaxed) => {}
             Rebalance::Assign(partitions) => self.assign(kafka, partitions),
             Rebalance::Revoke(partitions) if !kafka.assignment_lost() => {
                 self.store(kafka); // librdkafka commits before it gives the partitions up
@@ -65,52 +68,13 @@ impl Group {
         let needs_offset =
             |place: &Place<'_>| self.starts_at_end || lock(&self.offsets).has_progress_in(*place);
         let wanted = Vec::from_iter(places.iter().copied().filter(needs_offset));
-        let mut committed = look_up(&wanted, |list| kafka.committed_offsets(list, LOOKUP));
-        let missing = Vec::from_iter(committed.extract_if(|_, offset| *offset < 0).map(|it| it.0));
+        let mut lookup = Lookup::new(self.fetch_wait);
+        let mut committed = lookup.committed(kafka, &wanted);
+        let missing = Vec::from_iter(committed.extract_if(|_, it| *it < 0).map(|it| it.0));
         let starts = match self.starts_at_end {
-            true => self.commit_starts(kafka, missing),
+            true => lookup.ends(kafka, missing),
             false => HashMap::new(),
         };
-
-        let mut unknown = Vec::new();
-        for place in places {
-            let [committed, start] = [&committed, &starts].map(|it| it.get(&place).copied());
-            lock(&self.offsets).assign(place, committed, start);
-            if self.starts_at_end && committed.or(start).is_none() {
-                unknown.push(format!("{}-{}", place.0, place.1));
-            }
-        }
-        if !unknown.is_empty() {
-            let partitions = unknown.join(", ");
-            warn!(
-                consumer = self.consumer,
-                partitions,
-                "cannot look up where new partitions start, so a restart before their first record can skip records"
-            );
-        }
-    }
-
-    /// Commits the end of each partition that it can look up, and returns those ends. It asks for fresh metadata first,
-    /// because a lookup fails as a whole if one partition is new to the client, or has no leader.
-    fn commit_starts<'t, C: ConsumerContext>(
-        &self,
-        kafka: &impl Consumer<C>,
-        mut places: Vec<Place<'t>>,
-    ) -> HashMap<Place<'t>, i64> {
-        let (limit, mut with_leader) = (LOOKUP + self.fetch_wait, HashSet::new());
-        for topic in HashSet::<_>::from_iter(places.iter().map(|it| it.0)) {
-            let Ok(metadata) = kafka.fetch_metadata(Some(topic), limit) else {
-                break;
-            };
-            let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
-            with_leader.extend(
-                partitions
-                    .filter(|it| it.leader() >= 0)
-                    .map(|it| (topic, it.id())),
-            );
-        }
-        places.retain(|it| with_leader.contains(it));
-        let starts = look_up(&places, |list| kafka.offsets_for_times(list, limit));
         if !starts.is_empty() {
             // librdkafka fetches only when this commit is answered. If it fails, `store` repeats it.
             let offsets = starts
@@ -118,34 +82,27 @@ impl Group {
                 .map(|(&place, &it)| (place, Offset::Offset(it)));
             _ = list_of(offsets).and_then(|it| kafka.commit(&it, CommitMode::Async));
         }
-        starts
-    }
-}
 
-/// Returns the offsets that it gets. `offsets_for_times` takes `Offset::End` as the time, and `committed_offsets` ignores
-/// it.
-fn look_up<'t>(
-    places: &[Place<'t>],
-    call: impl FnOnce(TopicPartitionList) -> KafkaResult<TopicPartitionList>,
-) -> HashMap<Place<'t>, i64> {
-    if places.is_empty() {
-        return HashMap::new();
+        let mut unknown = Vec::new();
+        for place in places {
+            let [committed, start] = [&committed, &starts].map(|it| it.get(&place).copied());
+            lock(&self.offsets).assign(place, committed, start);
+            if self.starts_at_end && committed.or(start).is_none() {
+                unknown.push(place);
+            }
+        }
+        if let Some((topic, partition)) = unknown.first() {
+            let such_as = format!("{topic}-{partition}");
+            let reason = lookup
+                .last_error
+                .map_or("no leader".into(), |it| it.to_string());
+            warn!(
+                consumer = self.consumer,
+                count = unknown.len(),
+                such_as,
+                reason,
+                "cannot look up where new partitions start, so a restart before their first record can skip records"
+            );
+        }
     }
-    let found = list_of(places.iter().map(|&it| (it, Offset::End))).and_then(call);
-    let with_offset = |&place: &Place<'t>| {
-        let element = found.as_ref().ok()?.find_partition(place.0, place.1)?;
-        element.error().ok()?;
-        Some((place, element.offset().to_raw()?))
-    };
-    places.iter().filter_map(with_offset).collect()
-}
-
-fn list_of<'t>(
-    offsets: impl IntoIterator<Item = (Place<'t>, Offset)>,
-) -> KafkaResult<TopicPartitionList> {
-    let mut list = TopicPartitionList::new();
-    for ((topic, partition), offset) in offsets {
-        list.add_partition_offset(topic, partition, offset)?;
-    }
-    Ok(list)
 }

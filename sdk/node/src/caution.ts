@@ -11,16 +11,18 @@ const SLOW_LIST_MS = 5000;
 
 /** A list, until all its parts have run. */
 export interface Running {
-  /** When it has started, or when its last transaction has ended. */
+  /** When it has started, or after a conflict, when its last transaction has ended. */
   activeAt: number;
   /** Whether it has conflicted, and now runs in parts. */
   hasConflicted: boolean;
+  /** The time of its successful transactions. */
+  usefulMs: number;
 }
 
 /** Times are those of now(), which the caller reads. */
 export class Caution {
-  /** How long the last successful list has taken, with all its parts. */
-  lastListMs = 0;
+  /** The `usefulMs` of the last list. */
+  #lastListMs = 0;
   #beganAt = -Infinity;
 
   covers(time: number): boolean {
@@ -29,6 +31,12 @@ export class Caution {
 
   begin(time: number): void {
     if (!this.covers(time)) this.#beganAt = time;
+  }
+
+  /** Only the parts of a conflict count as activity. Those of a timeout can each wait for the same lock. */
+  noteTransaction(running: Running, ms: number, isUseful: boolean, time: number): void {
+    if (running.hasConflicted) running.activeAt = time;
+    if (isUseful) this.#lastListMs = running.usefulMs += ms;
   }
 
   /** Returns whether a list has conflicted while the parts of another ran. Its own parts would go on fighting those. */
@@ -44,7 +52,8 @@ export class Caution {
    */
   nextListAt(running: readonly Running[], messages: number): number {
     const starts = running.map((it) => it.activeAt).sort((a, b) => a - b);
-    const most = running.some((it) => it.hasConflicted) ? 1 : Math.max(Math.floor(messages / MIN_MESSAGES_PER_TASK), 1);
-    return (starts.at(-most) ?? -Infinity) + Math.max(SLOW_LIST_MS, 2 * this.lastListMs);
+    const most = Math.max(Math.floor(messages / MIN_MESSAGES_PER_TASK), 1);
+    const inParts = running.filter((it) => it.hasConflicted).map((it) => it.activeAt);
+    return Math.max(starts.at(-most) ?? -Infinity, ...inParts) + Math.max(SLOW_LIST_MS, 2 * this.#lastListMs);
   }
 }

@@ -203,7 +203,7 @@ export class Dispatcher {
   /** Never rejects. The share outlives each error, so that its messages always go back to the queue. */
   async #runTask(): Promise<void> {
     const caller = this.#newCaller();
-    const share: Share = { jobs: [], takenAt: -Infinity, activeAt: -Infinity, hasCompany: false, hasConflicted: false };
+    const share: Share = { jobs: [], takenAt: -Infinity, hasCompany: false, activeAt: -Infinity, hasConflicted: false, usefulMs: 0 };
     try {
       for (let goesOn = true; goesOn; ) {
         const outcomes = await caller.run(() => caller.note(this.#transact(share)), this.#halt);
@@ -245,7 +245,7 @@ export class Dispatcher {
   #take(share: Share): void {
     share.jobs.push(...this.#queue.take(this.#shareSize));
     share.takenAt = share.activeAt = this.#takenAt = now();
-    share.hasConflicted = false;
+    [share.hasConflicted, share.usefulMs] = [false, 0];
     this.#shares.add(share);
     for (const it of this.#shares) it.hasCompany = this.#shares.size > 1;
     this.#keep(share, this.#processor.nextLength(share.jobs));
@@ -265,8 +265,7 @@ export class Dispatcher {
   #noteSpeed(share: Share, outcomes: Outcome[], ms: number): void {
     const processed = outcomes.filter((it) => it === "processed").length;
     this.#fitting = Math.floor(((processed / ms) * (this.#settings.timeoutMs ?? 0)) / 2);
-    share.activeAt = now();
-    if (processed > 0) this.#caution.lastListMs = share.activeAt - share.takenAt;
+    this.#caution.noteTransaction(share, ms, processed > 0, now());
   }
 
   /** Returns whether a list has conflicted and goes back whole, because its parts would conflict with other lists again. */
@@ -274,7 +273,7 @@ export class Dispatcher {
     if (!this.#settings.isBulk || !share.jobs[0]?.hasConflicted) return false;
     if (!share.hasCompany || this.#caution.covers(share.takenAt)) {
       const givesWay = this.#caution.mustGiveWay(share.takenAt, [...this.#shares].filter((it) => it !== share));
-      share.hasConflicted = !givesWay;
+      [share.hasConflicted, share.activeAt] = [!givesWay, now()];
       return givesWay;
     }
     this.#caution.begin(now());

@@ -112,3 +112,10 @@ def test_only_one_list_runs_in_parts_unless_that_hangs() -> None:
     caution, loser = Caution(), Running(active_at=30, has_conflicted=True)
     caution.begin(10)
     assert [caution.must_give_way(taken_at, [loser]) for taken_at in (9, 29, 31)] == [False, True, False]
+
+
+def test_parts_that_time_out_do_not_hold_back_other_lists() -> None:
+    caution, waiting = Caution(), Running(active_at=10)
+    caution.note_transaction(waiting, 20, is_useful=False, now=30)
+    caution.note_transaction(waiting, 1, is_useful=True, now=31)
+    assert caution.next_list_at([waiting], 0) == 15

@@ -105,8 +105,8 @@ impl<P: Pool> Dispatcher<P> {
                 .await
                 .inspect_err(|error| permit.note(Some(error)))
                 .map_err(Interruption::Failed)?;
-            self.note_speed(share, &outcomes, start.elapsed());
             let goes_back_whole = self.note_conflict(share);
+            self.note_speed(share, &outcomes, start.elapsed());
             // A batch or a list also fails without an error in an outage.
             if !outcomes.is_empty() {
                 permit.note(None);
@@ -136,10 +136,7 @@ impl<P: Pool> Dispatcher<P> {
             (state.taken_at, state.takes) = (Instant::now(), state.takes + 1);
             (share.take, share.taken_at) = (state.takes, Some(state.taken_at));
             share.began_alone = state.running.is_empty();
-            let running = Running {
-                active_at: state.taken_at,
-                has_conflicted: false,
-            };
+            let running = Running::since(state.taken_at);
             state.running.insert(share.take, running);
             let length = next_length(&self.consumer.policy, &self.consumer.size, &share.jobs);
             state.keep(share, length);
@@ -158,11 +155,11 @@ impl<P: Pool> Dispatcher<P> {
         if let Some(timeout) = policy.timeout {
             state.fitting = (processed as f64 * timeout.div_duration_f64(took) / 2.0) as usize;
         }
-        if let Some(running) = state.running.get_mut(&share.take) {
-            running.active_at = Instant::now();
-        }
-        if let Some(taken_at) = share.taken_at.filter(|_| processed > 0) {
-            state.caution.last_list = taken_at.elapsed();
+        let State {
+            running, caution, ..
+        } = &mut *state;
+        if let Some(running) = running.get_mut(&share.take) {
+            caution.note_transaction(running, took, processed > 0, Instant::now());
         }
     }
 

@@ -90,3 +90,10 @@ test("only one list runs in parts, unless that hangs", () => {
   caution.begin(10);
   assert.deepEqual([9, 29, 31].map((takenAt) => caution.mustGiveWay(takenAt, [loser])), [false, true, false]);
 });
+
+test("parts that time out do not hold back other lists", () => {
+  const [caution, waiting] = [new (internal("caution").Caution)(), { activeAt: 10_000, hasConflicted: false, usefulMs: 0 }];
+  caution.noteTransaction(waiting, 20_000, false, 30_000);
+  caution.noteTransaction(waiting, 1000, true, 31_000);
+  assert.equal(caution.nextListAt([waiting], 0), 15_000);
+});

@@ -88,6 +88,7 @@ class Client:
         await self.store()
         kafka, self.kafka = self.kafka, None
         if kafka is not None:
+            self.group.is_closing = True
             kafka.close()
 
 

@@ -281,8 +281,8 @@ class Dispatcher:
                     start, first = time.perf_counter(), batches.todo[0]
                     first.has_conflicted = False
                     outcomes = [it for _, it in await caller.run(permit, batches.step())]
-                self.note_speed(share, outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
                 goes_back_whole = consumer._is_bulk() and first.has_conflicted and self.note_conflict(share)
+                self.note_speed(share, outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
                 await self.finish(share, outcomes)
                 share.is_in_transaction = False
                 if not (batches.exit or (consumer._is_bulk() and batches.is_searching() and not goes_back_whole)):
@@ -297,9 +297,7 @@ class Dispatcher:
         processed = outcomes.count("processed")
         if timeout := self.consumer.timeout:
             self.fitting = int(processed / seconds * timeout.total_seconds() / 2)
-        share.running.active_at = time.monotonic()
-        if processed:
-            self.caution.last_list_seconds = share.running.active_at - share.taken_at
+        self.caution.note_transaction(share.running, seconds, processed > 0, time.monotonic())
 
     def note_conflict(self, share: Share) -> bool:
         """Returns whether the list goes back whole, because its parts would conflict with those of other lists again."""
