@@ -16,6 +16,9 @@ use crate::{by_hand, connect, fail_sometimes, is_chosen, serve};
 const CONCURRENCY: usize = 4;
 const LIST_SIZE: usize = 500;
 
+/// The hand-written loop is slower with four lanes, and hardly faster with sixteen.
+const LANES: usize = 8;
+
 pub(crate) fn run(variant: Option<&str>) -> anyhow::Result<()> {
     variant.map_or_else(main, run_variant)
 }
@@ -34,7 +37,7 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
             serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
         }
         "by-hand" => {
-            by_hand::receive(&pool, CONCURRENCY, LIST_SIZE, |db, it| {
+            by_hand::receive(&pool, LANES, LIST_SIZE, |db, it| {
                 Box::pin(claim_and_handle(db, it))
             })
             .await
