@@ -37,7 +37,7 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn before_rebalance<C: ConsumerContext>(
         &self,
-        kafka: &impl Consumer<C>,
+        kafka: &(impl Consumer<C> + Sync),
         rebalance: &Rebalance<'_>,
     ) {
         match rebalance {
@@ -62,7 +62,11 @@ impl Group {
         });
     }
 
-    fn assign<C: ConsumerContext>(&self, kafka: &impl Consumer<C>, assigned: &TopicPartitionList) {
+    fn assign<C: ConsumerContext>(
+        &self,
+        kafka: &(impl Consumer<C> + Sync),
+        assigned: &TopicPartitionList,
+    ) {
         let elements = assigned.elements();
         let places = Vec::from_iter(elements.iter().map(|it| (it.topic(), it.partition())));
         let needs_offset =

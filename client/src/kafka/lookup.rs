@@ -3,6 +3,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    panic::resume_unwind,
     thread,
     time::{Duration, Instant},
 };
@@ -46,15 +47,13 @@ impl Lookup {
 
     pub(super) fn ends<'t, C: ConsumerContext>(
         &mut self,
-        kafka: &impl Consumer<C>,
+        kafka: &(impl Consumer<C> + Sync),
         mut places: Vec<Place<'t>>,
     ) -> HashMap<Place<'t>, i64> {
         let (mut ends, start) = (HashMap::new(), Instant::now());
         loop {
-            let with_leader = self.with_leader(kafka, &places);
-            ends.extend(self.ask(&with_leader, |list, limit| {
-                kafka.offsets_for_times(list, limit)
-            }));
+            let by_leader = self.by_leader(kafka, &places);
+            ends.extend(self.ask_leaders(kafka, &by_leader));
             places.retain(|it| !ends.contains_key(it));
             if places.is_empty() || start.elapsed() >= LIMIT {
                 return ends;
@@ -64,24 +63,52 @@ impl Lookup {
     }
 
     /// Asks for fresh metadata. A lookup fails as a whole if one partition is new to the client, or has no leader.
-    fn with_leader<'t, C: ConsumerContext>(
+    fn by_leader<'t, C: ConsumerContext>(
         &mut self,
         kafka: &impl Consumer<C>,
         places: &[Place<'t>],
-    ) -> Vec<Place<'t>> {
-        let mut found = HashSet::new();
+    ) -> Vec<Vec<Place<'t>>> {
+        let wanted = HashSet::<_>::from_iter(places.iter().copied());
+        let mut found = HashMap::<i32, Vec<_>>::new();
         for topic in HashSet::<_>::from_iter(places.iter().map(|it| it.0)) {
             let Some(metadata) = self.noted(kafka.fetch_metadata(Some(topic), self.limit)) else {
                 break;
             };
-            let partitions = metadata.topics().iter().flat_map(|it| it.partitions());
-            found.extend(
-                partitions
-                    .filter(|it| it.leader() >= 0)
-                    .map(|it| (topic, it.id())),
-            );
+            for it in metadata.topics().iter().flat_map(|it| it.partitions()) {
+                if wanted.contains(&(topic, it.id())) && it.leader() >= 0 {
+                    found.entry(it.leader()).or_default().push((topic, it.id()));
+                }
+            }
         }
-        Vec::from_iter(places.iter().copied().filter(|it| found.contains(it)))
+        found.into_values().collect()
+    }
+
+    /// Asks each leader by itself, because a common lookup would fail as a whole if one is down. It asks all at once,
+    /// because a partition skips the records that arrive before its turn.
+    fn ask_leaders<'t, C: ConsumerContext>(
+        &mut self,
+        kafka: &(impl Consumer<C> + Sync),
+        by_leader: &[Vec<Place<'t>>],
+    ) -> HashMap<Place<'t>, i64> {
+        let limit = self.limit;
+        let ask_one = |places| {
+            let mut own = Self {
+                limit,
+                last_error: None,
+            };
+            let ends = own.ask(places, |list, limit| kafka.offsets_for_times(list, limit));
+            (ends, own.last_error)
+        };
+        let mut all_ends = HashMap::new();
+        thread::scope(|scope| {
+            let threads = Vec::from_iter(by_leader.iter().map(|it| scope.spawn(|| ask_one(it))));
+            for it in threads {
+                let (ends, error) = it.join().unwrap_or_else(|panic| resume_unwind(panic));
+                all_ends.extend(ends);
+                self.last_error = error.or(self.last_error.take());
+            }
+        });
+        all_ends
     }
 
     /// `offsets_for_times` takes `Offset::End` as the time, and `committed_offsets` ignores it.

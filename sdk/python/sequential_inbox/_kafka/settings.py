@@ -35,12 +35,6 @@ def starts_at_end(settings: Mapping[str, Any]) -> bool:
     return str(reset).strip().lower() in ("latest", "largest", "end")
 
 
-def fetch_wait_seconds(settings: Mapping[str, Any]) -> float:
-    """Returns how long a broker may keep a fetch waiting. librdkafka's default also stands in for an unusual spelling."""
-    given = str(settings.get("fetch.wait.max.ms"))
-    return (int(given) if given.isdecimal() else 500) / 1000
-
-
 def complete(config: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the user's settings with the defaults, and raises for a setting that could lose records.
 

@@ -1,6 +1,9 @@
 //! Which offsets the loop commits (K2). The packages for Python and Node test the cases that need no real group.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
+use rdkafka::mocking::{MockCluster, MockCoordinator};
 use serde_json::json;
 
 use super::{Scene, in_languages};
@@ -8,6 +11,7 @@ use super::{Scene, in_languages};
 in_languages!(latest_loses_nothing_at_a_restart: rust = Rust, python = Python, node = Node);
 in_languages!(latest_loses_nothing_without_concurrency: rust = Rust, python = Python, node = Node);
 in_languages!(latest_gives_added_partitions_an_offset: rust = Rust, python = Python);
+in_languages!(latest_misses_only_the_partitions_of_a_silent_leader: rust = Rust, python = Python);
 in_languages!(a_removal_before_the_first_commit_leaves_no_lag: node = Node);
 in_languages!(old_records_move_no_offset_after_a_removal: rust = Rust, python = Python, node = Node);
 in_languages!(old_records_move_the_offset_after_a_rebalance: rust = Rust, python = Python, node = Node);
@@ -49,6 +53,33 @@ fn latest_gives_added_partitions_an_offset(scene: &mut Scene) {
     scene.wait_for_offset(0, 0);
     scene.topic.double_partitions();
     scene.wait_for_offset(23, 0);
+}
+
+/// Kafka still names a broker as a leader for a while after it has died. librdkafka's own cluster does that for ever.
+fn latest_misses_only_the_partitions_of_a_silent_leader(scene: &mut Scene) {
+    let (name, silent, healthy) = (scene.settings.database.clone(), 1, 2);
+    let cluster = MockCluster::new(2).unwrap();
+    cluster.create_topic(&name, 3, 1).unwrap();
+    for (partition, leader) in [(0, healthy), (1, silent), (2, healthy)] {
+        cluster
+            .partition_leader(&name, partition, Some(leader))
+            .unwrap();
+    }
+    cluster
+        .coordinator(MockCoordinator::Group(name.clone()), healthy)
+        .unwrap();
+    cluster
+        .broker_round_trip_time(silent, Duration::from_secs(600))
+        .unwrap();
+    scene.settings.brokers = cluster.bootstrap_servers();
+    scene.set_option("auto.offset.reset", "fallbackMode", "latest");
+    scene.start_instance();
+    scene.wait_for_log("cannot look up where new partitions start", 1);
+
+    // The warning names the first partition that has got no start.
+    let log = scene.instances[0].log();
+    let is_named = |partition| log.contains(&format!("{name}-{partition}"));
+    assert_eq!([0, 1].map(is_named), [false, true], "{log}");
 }
 
 /// Where no offset is committed, Node's Kafka library would go on behind the records that it has fetched. Their tickets

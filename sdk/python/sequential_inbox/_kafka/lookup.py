@@ -1,0 +1,81 @@
+"""Asks Kafka for offsets during a rebalance. With auto.offset.reset=latest, they decide where new partitions start."""
+
+import time
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Any
+
+from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
+
+from .offsets import Key
+
+LIMIT_SECONDS = 5  # a lookup holds up the rebalance
+FIRST_TRY_SECONDS = 0.5
+RETRY_SECONDS = 0.25  # a new partition's leader needs a moment before it answers
+# The second client is no member of the group, and the application's callbacks must not take it for the first.
+ONLY_FOR_THE_MEMBER = "group.instance.id", "error_cb", "on_commit", "stats_cb", "throttle_cb"
+
+
+class Lookup:
+    """Its methods leave out each partition for which they get no answer."""
+
+    def __init__(self) -> None:
+        self.last_error: object = None
+
+    def committed(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
+        """A negative offset means that the group has none."""
+        return self.ask(kafka.committed, keys, LIMIT_SECONDS)
+
+    def ends(self, settings: Mapping[str, Any], keys: list[Key]) -> dict[Key, int]:
+        """Uses a second client, because the member's cached metadata can lack a new partition.
+
+        The member cannot refresh that in a callback: list_topics() erases the state of the poll that is running, so
+        the next callback in that poll crashes the process. From another thread, the call waits for the poll for ever.
+        """
+        if not keys:
+            return {}
+        try:
+            kafka = Consumer({name: it for name, it in settings.items() if name not in ONLY_FOR_THE_MEMBER})
+        except KafkaException as error:  # it has got no OAuth token
+            self.last_error = error
+            return {}
+        with closing(kafka):
+            return self.ends_with(kafka, keys)
+
+    def ends_with(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
+        """Asks all leaders at once. That fails as a whole if one is down, so the later tries ask each by itself.
+
+        The first tries are short, because a healthy partition skips the records that arrive before its turn.
+        """
+        start = time.monotonic()
+        with_leader = [key for it in self.by_leader(kafka, keys) for key in it]
+        ends = self.ask(kafka.offsets_for_times, with_leader, FIRST_TRY_SECONDS)
+        while (rest := [it for it in keys if it not in ends]) and (spent := time.monotonic() - start) < LIMIT_SECONDS:
+            time.sleep(RETRY_SECONDS)
+            seconds = max(min(spent, LIMIT_SECONDS - spent), FIRST_TRY_SECONDS)
+            for of_one_leader in self.by_leader(kafka, rest):
+                ends |= self.ask(kafka.offsets_for_times, of_one_leader, seconds)
+        return ends
+
+    def by_leader(self, kafka: Any, keys: list[Key]) -> list[list[Key]]:
+        """Asks for fresh metadata, and leaves out the partitions that have no leader."""
+        found: defaultdict[int, list[Key]] = defaultdict(list)
+        wanted = set(keys)
+        try:
+            for topic in {topic for topic, _ in keys}:
+                for it in kafka.list_topics(topic, LIMIT_SECONDS).topics[topic].partitions.values():
+                    if (topic, it.id) in wanted and it.leader >= 0:
+                        found[it.leader].append((topic, it.id))
+        except KafkaException as error:
+            self.last_error = error
+        return list(found.values())
+
+    def ask(self, call: Any, keys: list[Key], seconds: float) -> dict[Key, int]:
+        """offsets_for_times() takes OFFSET_END as the time, and committed() ignores it."""
+        try:
+            found = call([TopicPartition(*it, OFFSET_END) for it in keys], seconds) if keys else []
+        except KafkaException as error:
+            found, self.last_error = [], error
+        self.last_error = next((it.error for it in found if it.error), self.last_error)
+        return {(it.topic, it.partition): it.offset for it in found if not it.error}

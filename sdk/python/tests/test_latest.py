@@ -1,0 +1,31 @@
+"""Where a new group starts with auto.offset.reset=latest (K2). examples/kafka/tests has the other cases."""
+
+import subprocess
+import sys
+
+from pytest import mark
+
+from support import PATIENCE
+from topics import Topic
+
+
+@mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"], ids=["threads", "gevent"])
+def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str) -> None:
+    """The statistics are so frequent that some arrive during the lookup. A crash would end pytest's own process too."""
+    topic = Topic()
+    topic.send_ids("a1 a2")
+    config = topic.config | {"auto.offset.reset": "latest", "statistics.interval.ms": 1}
+    program = f"""if True:
+        {prelude}
+        import json, psycopg_pool, threading
+        from sequential_inbox import Consumer, kafka
+        clients, stop = set(), threading.Event()
+        config = {config} | dict(
+            stats_cb=lambda text: clients.add(json.loads(text)["name"]),
+            on_commit=lambda error, _: error or stop.set(),
+        )
+        with psycopg_pool.ConnectionPool(open=True) as pool:
+            kafka.consume(Consumer(pool, "billing", lambda *_: None), config, ["{topic.name}"], stop=stop)
+        assert len(clients) == 1, clients"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
+    assert topic.committed() == 2
