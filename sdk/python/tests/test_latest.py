@@ -9,8 +9,9 @@ from support import PATIENCE
 from topics import Topic
 
 
+@mark.parametrize("needs_second_client", [False, True])
 @mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"], ids=["threads", "gevent"])
-def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str) -> None:
+def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str, needs_second_client: bool) -> None:
     """The statistics are so frequent that some arrive during the lookup. A crash would end pytest's own process too."""
     topic = Topic()
     topic.send_ids("a1 a2")
@@ -19,6 +20,10 @@ def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str) -> None
         {prelude}
         import json, psycopg_pool, threading
         from sequential_inbox import Consumer, kafka
+        from sequential_inbox._kafka import lookup
+        from unittest.mock import Mock
+        lookup.Consumer = Mock(wraps=lookup.Consumer)
+        lookup.SHORTEST_TRY_SECONDS = {0 if needs_second_client else PATIENCE}
         clients, stop = set(), threading.Event()
         config = {config} | dict(
             stats_cb=lambda text: clients.add(json.loads(text)["name"]),
@@ -26,6 +31,6 @@ def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str) -> None
         )
         with psycopg_pool.ConnectionPool(open=True) as pool:
             kafka.consume(Consumer(pool, "billing", lambda *_: None), config, ["{topic.name}"], stop=stop)
-        assert len(clients) == 1, clients"""
+        assert (len(clients), lookup.Consumer.called) == (1, {needs_second_client})"""
     subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
     assert topic.committed() == 2

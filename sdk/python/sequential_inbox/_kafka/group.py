@@ -34,7 +34,7 @@ class Group:
         keys, lookup = [(it.topic, it.partition) for it in partitions], Lookup()
         found = lookup.committed(kafka, [it for it in keys if self.starts_at_end or self.offsets.has_progress_in(it)])
         committed = {key: offset for key, offset in found.items() if offset >= 0}
-        starts = lookup.ends(self.settings, [it for it in found if it not in committed]) if self.starts_at_end else {}
+        starts = lookup.ends(kafka, self.settings, [it for it in found if it not in committed]) if self.starts_at_end else {}
         if starts:
             with suppress(KafkaException):  # librdkafka fetches only when this commit is answered; store() repeats it
                 kafka.commit(offsets=[TopicPartition(*key, offset) for key, offset in starts.items()], asynchronous=True)

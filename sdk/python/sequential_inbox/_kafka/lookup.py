@@ -11,7 +11,7 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 from .offsets import Key
 
 LIMIT_SECONDS = 5  # a lookup holds up the rebalance
-FIRST_TRY_SECONDS = 0.5
+SHORTEST_TRY_SECONDS = 0.5
 RETRY_SECONDS = 0.25  # a new partition's leader needs a moment before it answers
 # The second client is no member of the group, and the application's callbacks must not take it for the first.
 ONLY_FOR_THE_MEMBER = "group.instance.id", "error_cb", "on_commit", "stats_cb", "throttle_cb"
@@ -27,35 +27,34 @@ class Lookup:
         """A negative offset means that the group has none."""
         return self.ask(kafka.committed, keys, LIMIT_SECONDS)
 
-    def ends(self, settings: Mapping[str, Any], keys: list[Key]) -> dict[Key, int]:
-        """Uses a second client, because the member's cached metadata can lack a new partition.
+    def ends(self, kafka: Any, settings: Mapping[str, Any], keys: list[Key]) -> dict[Key, int]:
+        """The member's own lookup fails if a leader is down, or if its cached metadata lacks a new partition.
 
-        The member cannot refresh that in a callback: list_topics() erases the state of the poll that is running, so
-        the next callback in that poll crashes the process. From another thread, the call waits for the poll for ever.
+        A second client then takes over, because the member cannot refresh its metadata in a callback: list_topics()
+        erases the state of the poll that is running, so the next callback in that poll crashes the process. From
+        another thread, that call waits for the poll for ever.
         """
-        if not keys:
-            return {}
-        try:
-            kafka = Consumer({name: it for name, it in settings.items() if name not in ONLY_FOR_THE_MEMBER})
-        except KafkaException as error:  # it has got no OAuth token
-            self.last_error = error
-            return {}
-        with closing(kafka):
-            return self.ends_with(kafka, keys)
+        ends = self.ask(kafka.offsets_for_times, keys, SHORTEST_TRY_SECONDS)
+        if rest := [it for it in keys if it not in ends]:
+            try:
+                with closing(Consumer({name: it for name, it in settings.items() if name not in ONLY_FOR_THE_MEMBER})) as second:
+                    second.poll(0)  # older versions of confluent-kafka call oauth_cb only in a poll
+                    ends |= self.ask_each_leader(second, rest)
+            except Exception as error:  # oauth_cb can raise anything
+                self.last_error = error
+        return ends
 
-    def ends_with(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
-        """Asks all leaders at once. That fails as a whole if one is down, so the later tries ask each by itself.
-
-        The first tries are short, because a healthy partition skips the records that arrive before its turn.
-        """
+    def ask_each_leader(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
+        """The first tries are short, because a healthy partition skips the records that arrive before its turn."""
+        ends: dict[Key, int] = {}
         start = time.monotonic()
-        with_leader = [key for it in self.by_leader(kafka, keys) for key in it]
-        ends = self.ask(kafka.offsets_for_times, with_leader, FIRST_TRY_SECONDS)
-        while (rest := [it for it in keys if it not in ends]) and (spent := time.monotonic() - start) < LIMIT_SECONDS:
-            time.sleep(RETRY_SECONDS)
-            seconds = max(min(spent, LIMIT_SECONDS - spent), FIRST_TRY_SECONDS)
-            for of_one_leader in self.by_leader(kafka, rest):
+        while (spent := time.monotonic() - start) < LIMIT_SECONDS:
+            seconds = max(min(spent, LIMIT_SECONDS - spent), SHORTEST_TRY_SECONDS)
+            for of_one_leader in self.by_leader(kafka, [it for it in keys if it not in ends]):
                 ends |= self.ask(kafka.offsets_for_times, of_one_leader, seconds)
+            if len(ends) == len(keys):
+                break
+            time.sleep(RETRY_SECONDS)
         return ends
 
     def by_leader(self, kafka: Any, keys: list[Key]) -> list[list[Key]]:
