@@ -83,8 +83,8 @@ impl Lookup {
         found.into_values().collect()
     }
 
-    /// Asks each leader by itself, because a common lookup would fail as a whole if one is down. It asks all at once,
-    /// because a partition skips the records that arrive before its turn.
+    /// Each leader gets its own lookup, because a shared one would fail as a whole if one leader is down. The lookups
+    /// run in parallel, because a partition skips all records that arrive before its end is looked up.
     fn ask_leaders<'t, C: ConsumerContext>(
         &mut self,
         kafka: &(impl Consumer<C> + Sync),

@@ -12,7 +12,10 @@ from topics import Topic
 @mark.parametrize("needs_second_client", [False, True])
 @mark.parametrize("prelude", ["", "import gevent.monkey; gevent.monkey.patch_all()"], ids=["threads", "gevent"])
 def test_a_callback_can_follow_the_lookup_in_the_same_poll(prelude: str, needs_second_client: bool) -> None:
-    """The statistics are so frequent that some arrive during the lookup. A crash would end pytest's own process too."""
+    """The statistics are so frequent that some arrive during the lookup.
+
+    The loop runs in a process of its own, because a crash would also end pytest.
+    """
     topic = Topic()
     topic.send_ids("a1 a2")
     config = topic.config | {"auto.offset.reset": "latest", "statistics.interval.ms": 1}

@@ -28,11 +28,11 @@ class Lookup:
         return self.ask(kafka.committed, keys, LIMIT_SECONDS)
 
     def ends(self, kafka: Any, settings: Mapping[str, Any], keys: list[Key]) -> dict[Key, int]:
-        """The member's own lookup fails if a leader is down, or if its cached metadata lacks a new partition.
+        """Returns the end of each partition. It asks `kafka`, the group's member, and then a second client for the rest.
 
-        A second client then takes over, because the member cannot refresh its metadata in a callback: list_topics()
-        erases the state of the poll that is running, so the next callback in that poll crashes the process. From
-        another thread, that call waits for the poll for ever.
+        The member's lookup fails if a leader is down, or if its cached metadata lacks a new partition. The member
+        cannot refresh that metadata here. Inside a callback, list_topics() erases the state of the running poll, so
+        the next callback in that poll crashes the process. From another thread, it waits for the poll for ever.
         """
         ends = self.ask(kafka.offsets_for_times, keys, SHORTEST_TRY_SECONDS)
         if rest := [it for it in keys if it not in ends]:
@@ -45,7 +45,11 @@ class Lookup:
         return ends
 
     def ask_each_leader(self, kafka: Any, keys: list[Key]) -> dict[Key, int]:
-        """The first tries are short, because a healthy partition skips the records that arrive before its turn."""
+        """Asks one leader after the other, and repeats that for the partitions that are still missing.
+
+        The first tries are short. While one waits for a leader that is down, records arrive in the next leader's
+        partitions, and the group will skip them.
+        """
         ends: dict[Key, int] = {}
         start = time.monotonic()
         while (spent := time.monotonic() - start) < LIMIT_SECONDS:

@@ -55,7 +55,7 @@ fn latest_gives_added_partitions_an_offset(scene: &mut Scene) {
     scene.wait_for_offset(23, 0);
 }
 
-/// Kafka still names a broker as a leader for a while after it has died. librdkafka's own cluster does that for ever.
+/// For a while after a broker has died, Kafka still names it as a leader. The mock cluster stays in that state.
 fn latest_misses_only_the_partitions_of_a_silent_leader(scene: &mut Scene) {
     let (name, silent, healthy) = (scene.settings.database.clone(), 1, 2);
     let cluster = MockCluster::new(2).unwrap();
