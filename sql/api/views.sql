@@ -33,9 +33,10 @@ SELECT m.id, CASE WHEN m.sequence_instance_id IS NULL THEN 'consumer' ELSE 'sequ
             WHERE e.instance = i.id AND e.position >= m.position ORDER BY e.position LIMIT 1)
     END AS leased_until,
     -- A message that only lacked the declaration of its type is valid once that has come. Any other invalid message has
-    -- no instance, is rejected for its position, or exceeds a limit of _inbox_check_content().
+    -- no instance, has a substitute id, is rejected for its position, or exceeds a limit of _inbox_check_content().
     m.invalid IS NOT NULL AND m.forgiven_attempts = 0 AND (
-        SELECT t.sequence_name = i.name AND NOT m.rejected AND coalesce(octet_length(m.payload), 0) <= 134217728
+        SELECT t.sequence_name = i.name AND m.idempotence_id = m.invalid ->> 'id' AND NOT m.rejected
+            AND coalesce(octet_length(m.payload), 0) <= 134217728
             AND greatest(octet_length(m.message_key), octet_length(m.headers::text), 0) <= 1048576
         FROM @extschema@.sequence_message_type t WHERE t.message_type = m.message_type) IS NOT TRUE AS invalid,
     CASE WHEN m.rejected THEN coalesce(m.rejected_because, 'unknown') END AS rejected_because, m.forgiven_attempts,

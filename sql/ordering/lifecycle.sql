@@ -144,9 +144,11 @@ DECLARE
 BEGIN
     IF message.rejected AND place IS NULL AND @extschema@._inbox_has_positions(declared) THEN
         RETURN 'position_unknown';
-    ELSIF coalesce(
-        @extschema@._inbox_sequence_of(message.message_type) <> declared.name,
-        message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared))
+    -- A message under a substitute id has its consumer's name as its type, which need not be declared.
+    ELSIF NOT (message.message_type = declared.name AND @extschema@._inbox_is_substitute_id(message.idempotence_id))
+        AND coalesce(
+            @extschema@._inbox_sequence_of(message.message_type) <> declared.name,
+            message.invalid IS NULL OR NOT @extschema@._inbox_is_untyped(declared))
     THEN
         RETURN 'type_undeclared';
     ELSIF NOT @extschema@._inbox_claim_stored(declared, message) THEN

@@ -59,10 +59,20 @@ BEGIN
     RETURN CASE WHEN message.next_attempt_at IS NULL THEN 'dead_letter' ELSE 'retry' END;
 END $$;
 
--- Stores an invalid message as a dead letter. If its id and context are usable, it keeps its place in the order of that
--- context. Otherwise it is stored without a context, so that no other message waits for it, and if need be under a
--- substitute id. The last two parameters are results of _inbox_screen(). Locks the instance, then the claim and the
--- record.
+-- Whether a message that only lacks its id keeps its place in the order of its context. With arrival ordering, nothing
+-- else would keep later messages from overtaking it, whereas positions and conditions make them wait anyway. A
+-- tombstone does not: it has no payload that could carry an id, so each deletion would stop its context.
+CREATE OR REPLACE FUNCTION @extschema@._inbox_keeps_place_without_id(
+    declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message)
+RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$
+SELECT (NOT @extschema@._inbox_has_id((message).idempotence_id) AND (declared).ordering = 'arrival'
+    AND @extschema@._inbox_is_valid_key((declared).name, context) AND NOT (message).is_tombstone) IS TRUE $$;
+
+-- Stores an invalid message as a dead letter, if need be under a substitute id. If its id and context are usable, or
+-- _inbox_keeps_place_without_id() says so, it keeps its place in the order of that context. Otherwise it is stored
+-- without a context, so that no other message waits for it. The last two parameters are results of _inbox_screen().
+-- Locks the instance, then the claim and the record.
 CREATE OR REPLACE FUNCTION @extschema@._inbox_keep_invalid(
     declared @extschema@.sequence_type, consumer text, context text, message @extschema@.sequenced_message,
     payload bytea, claim_names text[], finding text, problem text)
@@ -76,17 +86,28 @@ BEGIN
         'an invalid message', @extschema@._inbox_size(payload, message.message_key, message.headers), 268435456,
         'bytes');
     message.last_error := problem;
+    -- A client that has failed to find the id says why in a header.
+    IF NOT @extschema@._inbox_has_id(message.idempotence_id) THEN
+        message.last_error := coalesce(nullif(message.headers ->> 'identity_error_text', ''), problem);
+        message.headers := @extschema@._inbox_without_headers(message.headers, '{identity_error_text}');
+    END IF;
+    -- A poll returns this context, so it is left out for a plain consumer, whose take would refuse it.
     message.invalid := jsonb_build_object(
-        'consumer', consumer, 'id', message.idempotence_id, 'context', context, 'position', message.position);
+        'consumer', consumer, 'id', message.idempotence_id,
+        'context', CASE WHEN declared.name IS NOT NULL THEN context END, 'position', message.position);
     IF consumer = ANY (claim_names) AND @extschema@._inbox_is_valid_key(consumer, message.idempotence_id)
         AND NOT @extschema@._inbox_is_valid_key(consumer, context)
     THEN     -- only its context is wrong, and the consumer knows a message by its id alone
         message.message_type := consumer;
         claim_names := consumer || array_remove(claim_names, consumer);
     ELSIF finding = 'unidentified' THEN
+        IF @extschema@._inbox_keeps_place_without_id(declared, context, message) THEN
+            instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
+        END IF;
         message.idempotence_id := @extschema@._inbox_substitute_id(context, message, payload);
         message.message_type := consumer;
-        claim_names := ARRAY[consumer];
+        -- As in a stream without types, deliveries with and without the context are one message.
+        claim_names := @extschema@._inbox_current_claim_names(true, instance.context_id, consumer);
     ELSIF context IS NOT NULL THEN
         instance := @extschema@._inbox_settle(declared, @extschema@._inbox_lock_context(declared, context));
         message.position := CASE WHEN @extschema@._inbox_is_position(message.position) THEN message.position END;

@@ -80,7 +80,7 @@ END $$;
 -- duplicate. Raises an error for a new message without a payload. Locks inbox_claim_ring against rotation. If there is
 -- no payload, it also takes claims, to find out for certain whether the message is new.
 --
---     is_declared   whether the sequence declares the message's type. True without a context
+--     is_declared   whether the sequence declares the message's type. True without a context or an id
 CREATE OR REPLACE FUNCTION @extschema@._inbox_sort_out_duplicate(
     intent text, declared @extschema@.sequence_type, context text, message @extschema@.sequenced_message,
     has_payload boolean, claim_names text[], is_declared boolean)
@@ -157,9 +157,10 @@ BEGIN
     END IF;
 END $$;
 
--- Looks a delivery up, and validates it. A wrong configuration, such as an undeclared sequence, always raises an error.
--- An invalid message raises one too, unless it is already known, or the intent is 'fail': the caller then stores it as
--- a dead letter. Locks inbox_claim_ring against rotation.
+-- Looks a delivery up, and validates it. A wrong configuration, such as an undeclared sequence, raises an error, unless
+-- the message has no id: its context and type may then be mere defaults, which `identify` would have replaced. An
+-- invalid message raises an error too, unless it is already known, or the intent is 'fail': the caller then stores it
+-- as a dead letter. Locks inbox_claim_ring against rotation.
 --
 --     finding   'new'            the message can be admitted. Its claim may still show that it is a duplicate
 --               'duplicate'      it has a claim, and no record
@@ -174,6 +175,7 @@ CREATE OR REPLACE FUNCTION @extschema@._inbox_screen(
 LANGUAGE plpgsql AS $$
 DECLARE
     has_payload  boolean := @extschema@._inbox_has_payload(payload, message.is_tombstone);
+    has_id       boolean := @extschema@._inbox_has_id(message.idempotence_id);
     is_bound     boolean := @extschema@._inbox_bind_id(declared, context, message.label, message.idempotence_id);
     copy         record;
     reuses_id    boolean := false;
@@ -197,11 +199,12 @@ BEGIN
         END IF;
     END IF;
 
-    IF context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
+    IF has_id AND context IS NOT NULL AND declared.name IS NULL AND stored IS NULL THEN
         PERFORM @extschema@._inbox_raise_undeclared('sequence', consumer);
     END IF;
     -- If another sequence has declared the name of a stream without types, the fault is not that of one message.
-    is_declared := context IS NULL OR CASE
+    is_declared := CASE
+        WHEN context IS NULL OR NOT has_id THEN true
         WHEN @extschema@._inbox_is_untyped(declared) THEN @extschema@._inbox_check_type(consumer, consumer)
         ELSE @extschema@._inbox_sequence_of(message.message_type) IS NOT DISTINCT FROM consumer
     END;
@@ -227,11 +230,13 @@ BEGIN
             -- An earlier delivery may have been kept as a dead letter, under its own id or under the substitute.
             problem := SQLERRM;
             substitute := @extschema@._inbox_substitute_id(context, message, payload);
-            stored := coalesce(
-                stored, (@extschema@._inbox_stored_copy(consumer, ARRAY[consumer], substitute, true)).stored);
+            copy := @extschema@._inbox_stored_copy(consumer, @extschema@._inbox_names_of(consumer), substitute, true);
+            stored := coalesce(stored, copy.stored);
             IF stored IS NOT NULL THEN
                 finding := 'stored';
-            ELSIF @extschema@._inbox_is_claimed(NULL, consumer, substitute) THEN
+            ELSIF @extschema@._inbox_is_claimed(NULL, consumer, substitute)
+                OR declared.name IS NOT NULL AND @extschema@._inbox_is_claimed(declared, consumer, substitute)
+            THEN
                 finding := 'duplicate';
             ELSIF intent <> 'fail' THEN
                 RAISE;
