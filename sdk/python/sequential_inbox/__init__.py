@@ -14,6 +14,7 @@ broker.
 | reader | the loop that passes a broker's messages to the consumer |
 | worker | a thread or task of work(), which runs the messages that the inbox has stored |
 | take | the call of inbox_take(), which decides whether a message may run now |
+| errand | a handler's call that one of our threads runs while its task is suspended, so that another can take over |
 | batch | several messages in one transaction, with one call of the handler for each |
 | list | several messages in one transaction, with one call of a bulk handler for all |
 | outage | a failure that says nothing about the message, and therefore uses none of its attempts |

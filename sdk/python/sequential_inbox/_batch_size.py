@@ -45,10 +45,3 @@ class BatchSize:
         """Lets the size creep back up to SMALLEST, the more slowly the more often batches have failed."""
         if self.value < SMALLEST and seconds <= FAST_SINGLE_SECONDS:
             self.set(self.value + max(0.01 * 0.5 ** max(self.falls - 1, 0), 0.0001))
-
-
-class FixedSize(BatchSize):
-    """The size of a bulk handler's lists, which does not adapt."""
-
-    def messages(self) -> int:
-        return int(self.most)

@@ -12,12 +12,13 @@ from itertools import accumulate, compress, islice, takewhile
 from typing import Any
 
 from ._batch_size import SMALLEST, BatchSize
-from ._errors import sqlstate
+from ._errors import log_text, sqlstate
 from ._message import Outcome
 from ._processor import Job, Processor
 from ._telemetry import Span, with_trace
 from ._transaction import Arguments, Transaction
 from ._values import content, payload_size
+from ._variables import with_variables
 
 MAX_PAYLOAD_BYTES = 4 * 2**20
 FALLS_TO_LOG = 3
@@ -97,7 +98,7 @@ class Batches:
                 for index, job in compress(enumerate(group), taken):
                     to_blame, reached, spans[index] = [job], index + 1, consumer._span(job.message)
                     with spans[index]:
-                        await self.handle(transaction, job)
+                        await with_variables(job.variables, self.handle(transaction, job))
                 to_blame, reached = group, len(group)
                 if any(taken):  # COMMIT runs deferred triggers, which must not meet the batch's short lock_timeout
                     await consumer._done(transaction, own_lock_timeout)
@@ -117,6 +118,7 @@ class Batches:
                 it.runs_alone = True
             self.size.after_failed_batch(reached, time.monotonic() - start, generation)
             self.log(str(error) if isinstance(error, Unfit) else sqlstate(error) or type(error).__name__)
+            log_text(consumer.name, "a batch", error)
             return []
         self.size.after_batch(len(group), time.monotonic() - start, generation)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]

@@ -12,7 +12,7 @@ from typing import Any
 
 from ._batch_size import BatchSize
 from ._batches import Batches, Single, arrays, within_payload_limit
-from ._errors import decision, is_conflict, sqlstate
+from ._errors import decision, is_conflict, log_text, sqlstate, stricter_isolation
 from ._message import Message, Outcome
 from ._processor import Job, Processor, Search, Stage, is_blameless
 from ._telemetry import Ending
@@ -30,8 +30,10 @@ class Lists(Batches):
 
     async def step(self) -> list[tuple[Job, Outcome]]:
         finished = await super().step()
-        for job, outcome in finished:
-            if job.search and outcome in ("processed", "not_taken"):
+        succeeded = [job for job, outcome in finished if outcome in ("processed", "not_taken")]
+        self.consumer._list_length.after_finished(len(succeeded))
+        for job in succeeded:
+            if job.search:
                 self.count_success(job.search)
         return finished
 
@@ -55,7 +57,7 @@ class Lists(Batches):
         span, deadline, stage = consumer._span(messages), consumer._deadline(), Stage.TAKE
         try:
             with span:
-                async with consumer._transaction(deadline, consumer.isolation) as transaction:
+                async with consumer._transaction(deadline, group[0].isolation) as transaction:
                     if any(taken := await consumer._take_list(transaction, arrays(group))):
                         stage = Stage.HANDLER
                         await consumer._handle_in_time(transaction, list(compress(messages, taken)), in_batch=False)
@@ -73,6 +75,10 @@ class Lists(Batches):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error
+            if level := stricter_isolation(error, group[0].isolation):
+                for it in group:
+                    it.isolation = level
+                return []
             group[0].has_conflicted = is_conflict(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
@@ -80,6 +86,7 @@ class Lists(Batches):
             else:
                 split(group, named_index(group, error), Search(reason, len(group)))
             log.info("%s: a list of %d messages is rolled back after %s", consumer.name, len(group), reason)
+            log_text(consumer.name, "a list", error)
             return []
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         span.end(*outcomes)

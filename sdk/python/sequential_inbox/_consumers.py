@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 
 from ._backpressure import MESSAGES_PER_WAIT, Backpressure
-from ._batch_size import SMALLEST, BatchSize, FixedSize
+from ._batch_size import SMALLEST, BatchSize
 from ._bulk import lists_or_batches
 from ._concurrency import ConcurrentCall, deliver_with_permit
 from ._message import Message, Outcome
@@ -31,14 +31,20 @@ class AnyStyle(Processor[Handler]):
         self._stall_checks: set[Callable[[], bool]] = set()
         works = self._works  # the function below must not keep the consumer alive
         self._backpressure = Backpressure(self._style, self.batch_size, lambda: any(it.is_busy() for it in works.copy()))
-        size = FixedSize if self._is_bulk() else BatchSize
-        self._reader_size = size(SMALLEST, self.batch_size)
+        self._reader_size = self._list_length if self._is_bulk() else BatchSize(SMALLEST, self.batch_size)
         # The workers start without batches, until they have seen ten fast handlers.
-        self._workers_size = size(SMALLEST - 0.1, self.batch_size)
+        self._workers_size = self._list_length if self._is_bulk() else BatchSize(SMALLEST - 0.1, self.batch_size)
 
     def is_alive(self) -> bool:
         """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
         return any(it.is_alive() for it in self._works.copy()) and not any(it() for it in self._stall_checks.copy())
+
+    def _overrides(self, method: str) -> bool:
+        """Returns whether the application has replaced this public method, and must therefore see each call of it.
+
+        Otherwise our threads skip the method, because they can abandon a handler only without it on their stack.
+        """
+        return inspect.getattr_static(self, method) not in (vars(Blocking)[method], vars(Async)[method])
 
     def _needs_permits(self) -> bool:
         """Returns whether calls must ask the pool's semaphore for a permit (W42).
@@ -76,11 +82,12 @@ class AnyStyle(Processor[Handler]):
             for left in range(stored, 0, -step):
                 await self._backpressure.yield_to_workers(min(left, step), self._is_bulk())
 
-    async def _put(self, message: Message, within: object) -> None:
-        await self._store(message, within)
+    async def _put(self, message: Message, within: object) -> bool:
+        is_new = await self._store(message, within)
         for work in self._works.copy():
             work.trickle.interrupt()
             work.wake.set()
+        return is_new
 
     async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
@@ -132,7 +139,7 @@ class Blocking(AnyStyle[Handler]):
         async def process(message: Message) -> Outcome:
             return self.process(message)
 
-        finish(self._work(process, concurrency, stop))
+        finish(self._work(process if self._overrides("process") else self._process, concurrency, stop))
 
 
 class Async(AnyStyle[Handler]):

@@ -11,6 +11,7 @@ import math
 import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import timedelta
 from typing import Self
 
@@ -35,6 +36,7 @@ class Deadline:
         # Set only during the COMMIT; lets the driver send cancel requests again.
         self.allow_cancel: Callable[[], None] | None = None
         self.trial_of: Commits | None = None
+        self.handler_limit: tuple[float, Callable[[], None]] | None = None
 
     def watch(self, cut: Callable[[bool], None]) -> Self:
         """Use the result in a `with` that encloses BEGIN and COMMIT. `cut` is Driver.cut() of the connection."""
@@ -77,10 +79,14 @@ class Deadline:
         self.is_rolling_back = True
         self.expect_answer()
 
+    def limit_handler(self, seconds: float, on_limit: Callable[[], None]) -> None:
+        """Makes the first tick after that time call `on_limit`, which must not wait. It is never called after lift()."""
+        self.handler_limit = self.now + math.ceil(seconds / TICK_SECONDS) * TICK_SECONDS, on_limit
+
     def lift(self) -> None:
-        """Removes the deadline, because what comes next may take any time, as a handler does."""
+        """Removes the deadline and a handler's limit, because what comes next may take any time."""
         with self.lock:
-            self.at, self.beginner = math.inf, None
+            self.at, self.beginner, self.handler_limit = math.inf, None, None
             allow_cancel, self.allow_cancel = self.allow_cancel, None
         if self.trial_of:  # release it before the callbacks that follow the commit, because they may call the inbox
             self.trial_of.trial.release()
@@ -96,6 +102,10 @@ class Deadline:
             self.schedule()
         self.now += TICK_SECONDS
         with self.lock:
+            if self.handler_limit and self.now > self.handler_limit[0]:
+                with suppress(RuntimeError):  # the process has too many threads, so the next tick tries again
+                    self.handler_limit[1]()
+                    self.handler_limit = None
             awaits_begin = self.now > PROMPT_SECONDS and self.beginner and not self.beginner.in_transaction()
             if self.now <= self.at and not awaits_begin:
                 return

@@ -5,10 +5,12 @@ from collections.abc import Iterator, Mapping
 from traceback import format_exception, format_exception_only, format_tb
 
 from ._message import Message, Permanent, Postpone
+from ._policy import Isolation, is_stricter
 from ._values import readable
 
 READ_ONLY = "25006"
 UNDEFINED_FUNCTION = "42883"
+UNDECLARED = "42704"
 DISK_FULL = "53100"
 INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
@@ -38,6 +40,14 @@ class NoTest(RuntimeError):
     """The consumer has test_pool=True, but no test has begun a transaction on its connection."""
 
 
+class StricterIsolation(RuntimeError):
+    """The handler has asked for this isolation level, so its transaction must begin again."""
+
+    def __init__(self, level: Isolation) -> None:
+        super().__init__(f"the handler asks for the isolation level {level}: give its consumer that as the option isolation")
+        self.level = level
+
+
 def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseException]:
     """Yields the error and all that it wraps, the outermost first.
 
@@ -55,6 +65,12 @@ def causes(error: BaseException, with_contexts: bool = False) -> Iterator[BaseEx
 def decision(error: BaseException) -> Permanent | Postpone | None:
     """Returns the Permanent or Postpone with which the handler has decided what happens to its message."""
     return next((it for it in causes(error) if isinstance(it, Permanent | Postpone)), None)
+
+
+def stricter_isolation(error: BaseException, tried: Isolation | None) -> Isolation | None:
+    """Returns the level that the handler has asked for, unless its transaction was to have that already."""
+    levels = (it.level for it in causes(error, with_contexts=True) if isinstance(it, StricterIsolation))
+    return next((it for it in levels if is_stricter(it, tried)), None)
 
 
 def sqlstate(error: BaseException) -> str | None:
@@ -86,7 +102,12 @@ def has_outdated_library(error: BaseException) -> bool:
 
 def is_invalid(error: BaseException) -> bool:
     """Returns whether the inbox has refused the message itself, so that no redelivery can help."""
-    return (sqlstate(error) or "").startswith(("22", "42704"))
+    return (sqlstate(error) or "").startswith(("22", UNDECLARED))
+
+
+def lacks_sequence(error: BaseException) -> bool:
+    """Returns whether the inbox has refused a record's context, because its consumer has no declared sequence."""
+    return sqlstate(error) == UNDECLARED and bool(noted_record(error)) and not got_no_connection(error)
 
 
 def is_conflict(error: BaseException) -> bool:
@@ -163,9 +184,20 @@ def describe(error: BaseException) -> str:
     return readable("".join(format_exception_only(error) + format_exception(error)).rstrip())
 
 
+def as_ascii(text: str) -> str:
+    """Escapes all other characters, so that a database with any encoding can store the text."""
+    return readable(text).encode("ascii", "backslashreplace").decode()
+
+
 def kind_and_stack(error: BaseException) -> tuple[str, str]:
     """Returns the SQLSTATE or class, and the traceback. The log must not show the text, which can quote the payload (W12)."""
     return sqlstate(error) or type(error).__name__, "".join(format_tb(error.__traceback__)).rstrip()
+
+
+def log_text(consumer: str, subject: str, error: BaseException) -> None:
+    """Only the debug level has the error's text, because that can quote the payload (W12)."""
+    if log.isEnabledFor(logging.DEBUG):
+        log.debug("%s: the error of %s was %s", consumer, subject, describe(error))
 
 
 def log_callback(consumer: str, message: Message | None, error: BaseException) -> None:

@@ -1,4 +1,4 @@
-"""Runs the handler: never twice at once for a message (W21), and so that a timeout or a shutdown can abandon it."""
+"""Runs the handler: never twice at once for a message (W21), and within its time limit."""
 
 import inspect
 import logging
@@ -6,58 +6,21 @@ import math
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
 from copy import copy, deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 
+from ._cancellation import Cancelled, LimitedCall, WorkerState, current_worker
 from ._inbox import Inbox
 from ._message import Message
 from ._policy import Handler, unwrap_bulk
-from ._styles import Event, Style, Task
 from ._transaction import Transaction
+from ._values import utf8
+
+FLAT = frozenset([str, type(None)])  # the usual types of a header's value, which need no deep copy
 
 log = logging.getLogger("sequential_inbox")
-
-
-class Cancelled(BaseException):
-    """The shutdown_timeout has passed, and the transaction is rolled back."""
-
-
-@dataclass(eq=False)
-class WorkerState:
-    """Lets work() watch and cancel one busy worker.
-
-    It travels in a context variable, because a worker calls the public process(), which a subclass may override. The loop
-    of kafka.consume() also has one, with `is_reader`, for all its threads or tasks, so that it can cancel their handlers.
-    """
-
-    consumer: object
-    can_be_cancelled: bool = False
-    is_reader: bool = False
-    is_cancelled: bool = False
-    has_lost_connection: bool = False  # whether the last handler has failed because its connection was lost
-    overdue_at: float = math.inf  # when the running handler outlives its lease
-    alarms: set[Event] = field(default_factory=set)
-    transactions: set[Transaction] = field(default_factory=set)  # those whose handler runs, or is being cancelled
-
-    async def join(self, style: Style, task: Task, seconds: float) -> None:
-        """Waits for the task or for cancel(), but no longer than this."""
-        self.alarms.add(alarm := style.event())
-        try:
-            task.add_done_callback(lambda _: alarm.set())
-            if not self.is_cancelled:
-                await style.wait(alarm, seconds)
-        finally:
-            self.alarms.remove(alarm)
-
-    def cancel(self) -> None:
-        self.is_cancelled = True
-        for alarm in self.alarms.copy():
-            alarm.set()
-
-
-current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", default=None)
 
 
 @dataclass
@@ -121,47 +84,10 @@ class HandlerRunner(Inbox[Handler]):
         worker.transactions.add(transaction)
         worker.overdue_at = time.monotonic() + self.lease.total_seconds()
         try:
-            if self.timeout is None and not worker.can_be_cancelled:
-                await self._handle(transaction, messages, in_batch)
-            else:
-                await self._handle_as_task(transaction, messages, in_batch, worker)
+            await LimitedCall(self, transaction, worker, partial(self._handle, transaction, messages, in_batch)).run()
         finally:
             worker.transactions.discard(transaction)
             worker.overdue_at = math.inf
-
-    async def _handle_as_task(
-        self, transaction: Transaction, messages: list[Message], in_batch: bool, worker: WorkerState
-    ) -> None:
-        """Runs the handler in another thread or task, so that this one can abandon it (W22, W32)."""
-        # The error is handed over in this list, which is then emptied. Any other reference to it would form a cycle with
-        # its traceback, and keep the handler's variables alive.
-        errors: list[BaseException] = []
-        is_abandoned = False
-
-        async def handle() -> None:
-            try:
-                await self._handle(transaction, messages, in_batch)
-            except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
-                errors.append(error)
-                if is_abandoned:
-                    errors.clear()
-
-        seconds = math.inf if self.timeout is None else self.timeout.total_seconds()
-        task = self._style.start_beside(handle())
-        try:
-            await worker.join(self._style, task, seconds)
-        finally:
-            if is_abandoned := not task.done():
-                errors.clear()
-                try:
-                    transaction.deadline.expect_answer()
-                    await transaction.abort()
-                finally:
-                    task.cancel()
-        if is_abandoned:
-            raise Cancelled if worker.is_cancelled else TimeoutError(f"the handler has exceeded its timeout of {seconds:g} s")
-        if errors:
-            raise errors.pop()
 
     async def _handle(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
         given = [fresh(it) for it in messages] if self._is_bulk() else fresh(messages[0])
@@ -188,9 +114,14 @@ class HandlerRunner(Inbox[Handler]):
 
 
 def fresh(message: Message) -> Message:
-    """Returns a copy for the handler. It can change the headers, but a message that runs again needs the original ones
-    (W34).
+    """Returns a copy for the handler.
+
+    The handler can change the headers, but a message that runs again needs the original ones (W34). A message with only
+    `payload_text` also gets its `payload`, as if it had been stored, because it would otherwise look like a tombstone.
     """
-    if message.headers is not None:
-        object.__setattr__(message := copy(message), "headers", deepcopy(message.headers))
+    if message.payload is None and isinstance(message.payload_text, str):
+        message = replace(message, payload=utf8(message.payload_text))
+    if (headers := message.headers) is not None:
+        is_flat = type(headers) is dict and FLAT.issuperset(map(type, headers.values()))
+        object.__setattr__(message := copy(message), "headers", headers.copy() if is_flat else deepcopy(headers))
     return message

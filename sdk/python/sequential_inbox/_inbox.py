@@ -8,7 +8,17 @@ from datetime import timedelta
 from functools import lru_cache
 from typing import Any
 
-from ._errors import READ_ONLY, ForeignTransaction, decision, describe, has_outdated_library, is_lost, lacks_character, sqlstate
+from ._errors import (
+    READ_ONLY,
+    ForeignTransaction,
+    as_ascii,
+    decision,
+    describe,
+    has_outdated_library,
+    is_lost,
+    lacks_character,
+    sqlstate,
+)
 from ._message import Message, Outcome, Permanent
 from ._patience import Patience
 from ._policy import Handler, Isolation
@@ -78,14 +88,23 @@ class Inbox(Transactions[Handler]):
         triggers.
         """
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
-        await self._query(transaction, f"SELECT {setting}{self._function('inbox_done', {})}", {})
+        await self._query(transaction, f"SELECT {setting}{function_call(self.schema, 'inbox_done')}", None)
 
     async def _put_within(self, within: object, arguments: Arguments) -> None:
         arguments = {"consumer": self.name, **arguments}
         await self._execute_within(within, f"SELECT {self._function('inbox_put', arguments)}", arguments)
 
-    async def _put_alone(self, arguments: Arguments) -> None:
-        await self._insist("inbox_put", arguments)
+    async def _put_alone(self, arguments: Arguments) -> bool:
+        return bool(await self._insist("inbox_put", arguments))
+
+    async def _count_twice(self, name: str, ids: list[str]) -> list[bool]:
+        """Counts each id, and returns whether it had been counted twice before. The counts are claims, so they expire."""
+        claim = f"{quoted(self.schema)}.inbox_claim(%(name)s, it.id || ' ' || "
+        sql = f"""SELECT CASE WHEN {claim}'1') THEN false ELSE NOT {claim}'2') END
+            FROM unnest(CAST(%(ids)s AS text[])) AS it (id) WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"""
+        async with self._transaction(self._deadline(), RECORDING, is_local=True) as transaction:
+            rows = await self._query(transaction, sql, {"name": name, "ids": ids})
+        return [it for [it] in rows]
 
     async def _lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
         """Polls for due messages. `accept` runs before their leases are committed, and can raise to roll them back."""
@@ -118,8 +137,7 @@ class Inbox(Transactions[Handler]):
         except Exception as refusal:
             if not lacks_character(refusal):
                 raise
-            escaped = text.encode("ascii", "backslashreplace").decode()
-            result = await self._commit("inbox_record_failure", {**arguments, "error": escaped})
+            result = await self._commit("inbox_record_failure", {**arguments, "error": as_ascii(text)})
         return to_outcome(result, "retry")
 
     async def _postpone(self, arguments: Arguments, delay: timedelta) -> Outcome:
@@ -167,8 +185,12 @@ def function_call(schema: str, function: str, *names: str) -> str:
     placeholders = {name: f"%({name})s" for name in names}
     if "headers" in names:
         placeholders["headers"] = HEADERS_ARRAY if "ids" in names else HEADERS
-    quoted = schema.replace('"', '""').replace("%", "%%")
-    return f'"{quoted}".{function}(' + ", ".join(f'"{name}" => {it}' for name, it in placeholders.items()) + ")"
+    return f"{quoted(schema)}.{function}(" + ", ".join(f'"{name}" => {it}' for name, it in placeholders.items()) + ")"
+
+
+def quoted(name: str) -> str:
+    """Quotes an identifier for a statement that has placeholders."""
+    return '"' + name.replace('"', '""').replace("%", "%%") + '"'
 
 
 def to_message(

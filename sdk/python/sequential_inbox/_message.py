@@ -1,7 +1,7 @@
 """What a handler gets, and what it can raise."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, InitVar, dataclass
 from datetime import timedelta
 from typing import TYPE_CHECKING, Literal
 
@@ -13,7 +13,7 @@ Outcome = Literal["processed", "not_taken", "retry", "postponed", "dead_letter"]
 
 @dataclass(frozen=True)
 class Message:
-    """Pass bytes as `payload` or a string as `payload_text`, and read the same one in the handler.
+    """Pass bytes as `payload` or a string as `payload_text`, which the handler then gets in both fields.
 
     An integer or a UUID as `id` or `context` becomes text. So do bytes there, as `type` or as a header's value: if they
     are not UTF-8, they are written in hexadecimal, so that different ones stay different.
@@ -32,6 +32,10 @@ class Message:
     attempts: int = 0
     alone: bool = False
     message_id: int | None = None
+    _: KW_ONLY
+    # The payload and its text, if the message has both. dataclasses.replace() passes this on to a copy, which can thus
+    # tell that only one of the two is new, and drop the other.
+    _original: InitVar[tuple[bytes, str] | None] = None
 
     if TYPE_CHECKING:  # the constructor accepts more types than a handler sees
 
@@ -50,7 +54,9 @@ class Message:
             message_id: int | None = None,
         ) -> None: ...
 
-    def __post_init__(self) -> None:
+    def __post_init__(self, original: tuple[bytes, str] | None) -> None:
+        if self.payload_text is not None:
+            self._reconcile_payloads(original)
         for name in "id", "context", "type":
             if isinstance(value := getattr(self, name), BYTES):
                 object.__setattr__(self, name, decoded(value))
@@ -58,6 +64,12 @@ class Message:
         is_ready = isinstance(headers, dict) and not any(isinstance(it, BYTES) for it in headers.values())
         if not is_ready and isinstance(headers, Mapping):
             object.__setattr__(self, "headers", {name: decoded(it) for name, it in headers.items()})
+
+    def _reconcile_payloads(self, original: tuple[bytes, str] | None) -> None:
+        if original and (self.payload is original[0]) != (self.payload_text is original[1]):
+            object.__setattr__(self, "payload" if self.payload is original[0] else "payload_text", None)
+        elif self.payload is not None:
+            object.__setattr__(self, "_original", (self.payload, self.payload_text))
 
 
 def decoded(value: object) -> object:

@@ -54,6 +54,7 @@ class Semaphore:
 
     def __init__(self) -> None:
         self.queue: dict[Permit, None] = {}  # an ordered set
+        self.waiting: set[Permit] = set()  # the permits that are in wait()
         self.limit: int | None = None  # None until a consumer with `concurrency` uses the pool
         self.calls_other_pools = False  # whether a holder has ever asked for a permit of another pool
         self.succeeded_at = self.outage_at = -math.inf  # the last success and the last outage of a call with a permit
@@ -102,13 +103,17 @@ class Permit:
         semaphore.queue[self] = None
 
     def is_granted(self) -> bool:
-        return self in self.semaphore.granted()
+        queue = self.semaphore.queue
+        return self in (queue if len(queue) < (self.semaphore.limit or 0) else self.semaphore.granted())
 
     async def wait(
         self, style: Style, wake: Event, is_needed: Callable[[], bool], seconds_left: Callable[[], float] = lambda: math.inf
     ) -> bool:
         """Returns whether the permit is granted in time, and still needed. Set `wake` when it is no longer needed."""
+        if self.is_granted():
+            return is_needed()
         self.wake = wake
+        self.semaphore.waiting.add(self)
         is_granted = self.is_granted()
         while (is_wanted := is_needed()) and not is_granted and (seconds := seconds_left()) > 0:
             await style.wait(wake, seconds)
@@ -116,6 +121,7 @@ class Permit:
                 wake.clear()
                 is_granted = self.is_granted()
         self.wake = None
+        self.semaphore.waiting.discard(self)
         return is_wanted and is_granted
 
     def skip(self) -> bool:
@@ -144,9 +150,10 @@ class Permit:
     def release(self) -> None:
         """A second call does no harm."""
         self.semaphore.queue.pop(self, None)
+        self.semaphore.waiting.discard(self)
         if self.has_skipped():
             self.semaphore.skipper.clear()
-        for it in self.semaphore.granted() if self.semaphore.limit else ():
+        for it in self.semaphore.granted() if self.semaphore.waiting else ():
             if wake := it.wake:
                 wake.set()
 

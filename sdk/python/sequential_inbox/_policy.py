@@ -15,6 +15,7 @@ Owner = TypeVar("Owner")  # of a method
 Result = TypeVar("Result")
 Isolation = Literal["read committed", "repeatable read", "serializable"]
 
+ISOLATIONS: tuple[Isolation, ...] = get_args(Isolation)  # the weakest first
 MAX_MESSAGES = 10_000  # of a poll or a batch
 DEFAULT_LIST_SIZE = 500
 
@@ -84,7 +85,7 @@ class Policy(Generic[Handler]):
     backoff: timedelta = timedelta(seconds=10)  # the wait before the first retry; it doubles with each failure
     lease: timedelta = timedelta(seconds=30)  # a polled message comes back this long after a crash
     _: KW_ONLY
-    timeout: timedelta | None = None  # a handler that takes longer has failed
+    timeout: timedelta | None = None  # a handler that takes longer has failed; by default 10 leases, and at least 5 minutes
     shutdown_timeout: timedelta | None = None  # this long after `stop` is set, running handlers are cancelled
     poll_interval: timedelta = timedelta(seconds=1)  # the longest time between two looks for due stored messages
     # How many messages may share a transaction: 1, or 500 with bulk(). Keep 1 if a handler changes a cache or memory.
@@ -110,8 +111,8 @@ class Policy(Generic[Handler]):
             check_duration("timeout", self.timeout, timedelta.resolution)
         if self.shutdown_timeout is not None:
             check_duration("shutdown_timeout", self.shutdown_timeout, timedelta(0))
-        if self.isolation not in (None, *get_args(Isolation)):
-            raise ValueError(f"isolation must be one of {get_args(Isolation)}, not {self.isolation!r}")
+        if self.isolation not in (None, *ISOLATIONS):
+            raise ValueError(f"isolation must be one of {ISOLATIONS}, not {self.isolation!r}")
         if not isinstance(self.test_pool, bool):  # such as "false" from the environment
             raise wrong_type("test_pool", "a boolean", self.test_pool)
         if not callable(handle := unwrap_bulk(self.handle)):
@@ -121,6 +122,10 @@ class Policy(Generic[Handler]):
 
     def _is_bulk(self) -> bool:
         return isinstance(self.handle, Bulk)
+
+
+def is_stricter(level: Isolation, other: str | None) -> bool:
+    return other not in ISOLATIONS[ISOLATIONS.index(level) :]
 
 
 def check_name(name: str, value: object) -> None:

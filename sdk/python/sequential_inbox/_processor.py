@@ -7,6 +7,7 @@ from datetime import timedelta
 from enum import Enum, auto
 from weakref import WeakValueDictionary
 
+from ._cancellation import Cancelled
 from ._deadline import Deadline
 from ._errors import (
     DISK_FULL,
@@ -21,15 +22,19 @@ from ._errors import (
     is_refusal,
     is_transient,
     kind_and_stack,
+    log_text,
     note_record,
     sqlstate,
+    stricter_isolation,
 )
-from ._handler import Cancelled, HandlerRunner
+from ._handler import HandlerRunner
+from ._list_length import ListLength
 from ._message import Message, Outcome, Postpone
-from ._policy import Handler
+from ._policy import Handler, Isolation
 from ._telemetry import Span, with_trace
 from ._transaction import Arguments
 from ._values import as_stored, content, envelope
+from ._variables import Variables, variables_of, with_variables
 
 # A delay of 0 would only end the lease, and the message would run again at once, in a busy loop (W9).
 SHORTEST_DELAY = timedelta(milliseconds=100)
@@ -54,6 +59,8 @@ class Job:
     arguments: Arguments
     is_polled: bool  # the inbox already has a polled message's content, so `arguments` leaves it out (W17)
     runs_alone: bool  # needs a transaction of its own
+    isolation: Isolation | None  # the consumer's, or a stricter one that the handler has asked for
+    variables: Variables | None  # the context variables that `identify` has set
     ends_part: bool = False  # is the last message of a part of a failed list, so the next list ends here
     hints: int = 0  # how often its lists were split only at the message that an error has named
     search: Search | None = None  # the one that its last failed list has started
@@ -101,20 +108,26 @@ class Processor(HandlerRunner[Handler]):
         self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()
         # For each reason, the first failed list whose messages have then all succeeded. Only that one is logged.
         self._vain_searches: dict[str, Search] = {}
+        self._list_length = ListLength(self.batch_size)
 
     def _prepare(self, given: Message) -> Job:
         message = as_stored(given)
         is_polled = self._polled.get(id(given)) is given
-        return Job(message, envelope(message) | ({} if is_polled else content(message)), is_polled, message.alone)
+        arguments = envelope(message) | ({} if is_polled else content(message))
+        return Job(message, arguments, is_polled, message.alone, self.isolation, variables_of(given))
 
     def _span(self, subject: Message | list[Message]) -> Span:
         return Span(self.name, subject, is_worker=self._worker() is not None)
 
     async def _deliver(self, job: Job) -> Outcome:
-        span = self._span(job.message)
+        return await with_variables(job.variables, self._deliver_in_span(job))
+
+    async def _deliver_in_span(self, job: Job) -> Outcome:
+        span, outcome = self._span(job.message), None
         try:
             with span:
-                outcome = await self._take_and_handle(job, span)
+                while outcome is None:
+                    outcome = await self._take_and_handle(job, span)
         except BaseException as error:
             if job.is_handed_over(error):
                 span.end("repeated")
@@ -126,11 +139,12 @@ class Processor(HandlerRunner[Handler]):
         span.end(outcome)
         return outcome
 
-    async def _take_and_handle(self, job: Job, span: Span) -> Outcome:
+    async def _take_and_handle(self, job: Job, span: Span) -> Outcome | None:
+        """Returns None if the transaction must run again, at the isolation level that the handler has asked for."""
         message, arguments = job.message, with_trace(job.arguments)
         deadline, stage = self._deadline(), Stage.TAKE
         try:
-            async with self._transaction(deadline, self.isolation) as transaction:
+            async with self._transaction(deadline, job.isolation) as transaction:
                 if is_taken := await self._take(transaction, arguments):
                     stage = Stage.HANDLER
                     await self._handle_in_time(transaction, [message], in_batch=False)
@@ -141,11 +155,17 @@ class Processor(HandlerRunner[Handler]):
         except BaseException as error:
             if self._is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):
                 raise
+            if level := stricter_isolation(error, job.isolation):
+                job.isolation = level
+                return None
+            is_outage = is_blameless(error, stage, deadline)
+            if stage is not Stage.TAKE and not is_outage:
+                self._list_length.after_failure()
             if delay := requested_delay(error):
                 return await self._postpone(arguments, delay)
             span.fail(error)
             job.has_conflicted = is_conflict(error)
-            if is_blameless(error, stage, deadline):
+            if is_outage:
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
             elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):
                 raise
@@ -158,17 +178,20 @@ class Processor(HandlerRunner[Handler]):
                 raise
             return outcome
 
-    async def _store(self, given: Message, within: object) -> None:
+    async def _store(self, given: Message, within: object) -> bool:
+        """Returns true if it has committed a new message that the workers will run."""
         message = as_stored(given)
         arguments = with_trace(envelope(message) | content(message))
         if within is not None:  # an error aborts the caller's transaction, so it is the caller's to handle
-            return await self._put_within(within, arguments)
+            await self._put_within(within, arguments)
+            return False
         try:
-            await self._put_alone(arguments)
+            return await self._put_alone(arguments)
         except Exception as error:
             if not is_invalid(error):
                 raise
             self._log(message, error, await self._record_failure(arguments, error))
+            return False
 
     async def _poll(
         self, max_messages: int, max_per_context: int = 1, accept: Callable[[], None] | None = None
@@ -185,9 +208,10 @@ class Processor(HandlerRunner[Handler]):
         return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled | NoTest) or self._style.is_cancellation(error)
 
     def _log(self, message: Message, error: BaseException, result: str) -> None:
-        """Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
+        """The warning leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
         kind, stack = kind_and_stack(error)
         log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack)
+        log_text(self.name, f"message {message.id!r}", error)
 
 
 def is_blameless(error: BaseException, stage: Stage, deadline: Deadline) -> bool:

@@ -4,6 +4,7 @@ The proxy refuses statements once the handler or the transaction has ended. Othe
 left behind could write outside the transaction, or into that of the next message.
 """
 
+from operator import attrgetter
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -18,6 +19,12 @@ class ConnectionProxy:
 
     _driver: Psycopg
     _is_revoked: bool
+
+    # psycopg reads these several times for each statement, and __getattr__() is slow.
+    _pipeline = property(attrgetter("_driver.db._pipeline"))
+    _prepared = property(attrgetter("_driver.db._prepared"))
+    _start_query = property(attrgetter("_driver.db._start_query"))
+    lock = property(lambda self: self._lent().lock)
 
     def __init__(self, driver: Psycopg) -> None:
         vars(self).update(_driver=driver, _is_revoked=False)

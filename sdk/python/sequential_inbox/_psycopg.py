@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -17,6 +17,7 @@ from ._drivers.psycopg import Psycopg
 from ._message import Message
 from ._policy import Isolation
 from ._proxy import ConnectionProxy
+from ._styles import may_block
 from ._transaction import Transaction, rollback_after_failed_commit
 from ._values import wrong_type
 
@@ -52,7 +53,11 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
     @asynccontextmanager
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         block = None
-        with self.pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
+        with (
+            self.pool.connection() as db,
+            deadline.watch((driver := Psycopg(db)).cut),
+            driver.waiting_in_libpq() if may_block() and not self.test_pool else nullcontext(),  # a test shares it
+        ):
             try:
                 await (transaction := PsycopgTransaction(driver, deadline)).prepare(self.test_pool)
                 async with rollback_after_failed_commit(driver, deadline):
@@ -172,6 +177,13 @@ class PsycopgTransaction(Transaction):
         if isinstance(self.db, Connection):
             return self.db.cursor(row_factory=decoded_row).execute(sql, values).fetchall()
         return await (await self.db.cursor(row_factory=decoded_row).execute(sql, values)).fetchall()
+
+    async def execute(self, sql: str) -> None:
+        """A cursor would cost the client more than its prepared statement saves the server."""
+        if sql.isascii() and not self.db._pipeline:
+            await self.driver.send((sql % ()).encode())
+        else:
+            await super().execute(sql)
 
     @asynccontextmanager
     async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[object]]:

@@ -9,7 +9,7 @@ from functools import cache, lru_cache, partial
 from pkgutil import resolve_name
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, ExceptionContext, StaticPool, TextClause, __version__, event, text
+from sqlalchemy import Connection, Dialect, Engine, ExceptionContext, StaticPool, TextClause, __version__, event, text
 from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
@@ -18,10 +18,10 @@ from sqlalchemy.util import greenlet_spawn
 from ._deadline import Deadline
 from ._drivers import driver_class
 from ._drivers.asyncpg import Asyncpg
-from ._drivers.base import Driver
-from ._errors import NoTest, add_reason, log_callback
+from ._drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
+from ._errors import NoTest, StricterIsolation, add_reason, log_callback
 from ._message import Message
-from ._policy import Isolation, Policy
+from ._policy import ISOLATIONS, Isolation, Policy, is_stricter
 from ._transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
 
 T = TypeVar("T")
@@ -67,6 +67,16 @@ def to_statement(sql: str, *names: str) -> TextClause:
     return text(sql.replace(":", r"\:") % {name: f":{name}" for name in names})
 
 
+def limit_logins(engine: Engine) -> None:
+    if engine.driver == "psycopg2" and not event.contains(engine, "do_connect", on_connect):
+        event.listen(engine, "do_connect", on_connect)
+
+
+def on_connect(dialect: Dialect, _: object, arguments: Sequence[object], options: dict[str, object]) -> None:
+    if lacks_login_limit(dialect.driver, {"dsn": arguments} | options):
+        options["connect_timeout"] = LOGIN_SECONDS
+
+
 def on_error(context: ExceptionContext) -> None:
     """Runs before SQLAlchemy closes a broken connection.
 
@@ -86,6 +96,7 @@ class Loan:
         self.session, self.root, self.connection = session, root, connection
         self.message: Message | None = None
         self.is_revoked = False
+        self.stricter_isolation: Isolation | None = None  # a level that the handler has asked for, but does not have
         self.statements: set[object] = set()  # the handler's running statements
         root.session.connection(bind_arguments={"bind": connection})  # the session now uses this Connection for its engine
 
@@ -94,6 +105,21 @@ class Loan:
         # The session and its ORM objects run all their SQL through these methods.
         for name in "execute", "scalar", "exec_driver_sql":
             setattr(self.connection, name, self.guard(partial(getattr(Connection, name), self.connection), driver))
+
+    def watch_isolation(self) -> None:
+        """Raises if the handler asks its session for a stricter isolation level. SQLAlchemy would only warn, and go on."""
+        session, connect = self.root.session, self.root.session.connection
+
+        def connection(bind_arguments: Any = None, execution_options: Any = None, **others: Any) -> Connection:
+            asked = str((execution_options or {}).get("isolation_level")).lower().replace("_", " ")
+            if level := next((it for it in ISOLATIONS if it == asked), None):
+                if is_stricter(level, self.connection.exec_driver_sql("SHOW transaction_isolation").scalar()):
+                    self.stricter_isolation = level
+                    raise StricterIsolation(level)
+                execution_options = {name: it for name, it in execution_options.items() if name != "isolation_level"}
+            return connect(bind_arguments, execution_options, **others)
+
+        vars(session)["connection"] = connection
 
     def guard(self, method: Callable[..., T], driver: Driver) -> Callable[..., T]:
         def guarded(*arguments: object, **options: object) -> T:
@@ -243,8 +269,12 @@ class SqlalchemyTransaction(Transaction):
     async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[object]]:
         loan = await self.add_to_batch() if in_batch else self.loan
         loan.hand_over(message, self.driver)
+        if self.is_outermost:  # a test's transaction keeps its level
+            loan.watch_isolation()
         try:
             yield (loan.session,)
+            if loan.stricter_isolation:  # the handler has swallowed the error
+                raise StricterIsolation(loan.stricter_isolation)
             await self.flush(loan)
         finally:
             self.revoke(loan)

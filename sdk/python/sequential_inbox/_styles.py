@@ -1,9 +1,11 @@
 """All that differs between the two *styles* of a consumer: threads and asyncio.
 
 The package's logic is written as coroutines for both. With threads, everything that they await blocks instead of
-suspending, so they need no event loop: finish() runs a coroutine to its end like an ordinary function.
+suspending, so they need no event loop: finish() runs a coroutine to its end like an ordinary function. Only an
+errand suspends a coroutine, as _errands.py explains.
 """
 
+import _thread
 import asyncio
 import inspect
 import math
@@ -14,7 +16,10 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from contextvars import Context, copy_context
+from functools import partial
 from typing import Any, Protocol, TypeVar
+
+from ._errands import THREAD_NAME, Errand
 
 T = TypeVar("T")
 Task = Future[Any] | asyncio.Future[Any]  # a coroutine that runs in one of our threads, or in the event loop
@@ -67,12 +72,30 @@ class Style(Protocol):
         """
 
 
+def has_greenlets() -> bool:
+    """Returns whether gevent has replaced the threads with greenlets."""
+    return not inspect.isbuiltin(_thread.get_ident)
+
+
+def may_block() -> bool:
+    """Returns whether this is one of our threads, where a wait outside Python holds up neither Ctrl-C nor a greenlet."""
+    return threading.current_thread().name == THREAD_NAME and not has_greenlets()
+
+
 def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Declines each errand."""
     try:
-        coroutine.send(None)
+        while True:
+            next_errand(coroutine)
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def next_errand(coroutine: Coroutine[Any, Any, object]) -> Errand:
+    """Resumes the coroutine, and raises StopIteration at its end."""
+    if isinstance(errand := coroutine.send(None), Errand):
+        return errand
     coroutine.close()
     raise RuntimeError("a blocking consumer cannot wait for an event loop")
 
@@ -118,17 +141,15 @@ class Threads:
                 self.close_connections()
             return tasks.get()
 
-        def serve() -> None:
-            for task, context, coroutine in iter(next_task, None):
-                try:
-                    task.set_result(context.run(self.run_task, coroutine))
-                except BaseException as error:
-                    task.set_exception(error)
+        def serve(resumed: Queued | None = None) -> None:
+            queued = resumed or next_task()
+            while queued and self.run_task(queued, partial(serve, queued)):
+                queued = next_task()
             self.close_connections()
 
         try:
             for _ in range(count):
-                threading.Thread(target=serve, name="sequential_inbox", daemon=True).start()
+                threading.Thread(target=serve, name=THREAD_NAME, daemon=True).start()
             yield start
         finally:
             for _ in range(count):
@@ -150,9 +171,22 @@ class Threads:
         own.slots[slot] = block, start, task
         return task
 
-    def run_task(self, coroutine: Coroutine[Any, Any, object]) -> object:
-        """Runs in one of our threads, with a copy of the context variables of whoever has started the task."""
-        return finish(coroutine)
+    def run_task(self, queued: Queued, replace_thread: Callable[[], None]) -> bool:
+        """Runs the task and its errands. Returns false if another thread has taken the task over, and replaces this one."""
+        task, context, coroutine = queued
+        try:
+            context.run(self.enter_task)
+            while context.run(next_errand, coroutine).run(replace_thread):
+                pass
+            return False
+        except StopIteration as end:
+            task.set_result(end.value)
+        except BaseException as error:
+            task.set_exception(error)
+        return True
+
+    def enter_task(self) -> None:
+        """Runs in one of our threads, with the task's copy of the context variables of whoever has started it."""
 
     def close_connections(self) -> None:
         pass

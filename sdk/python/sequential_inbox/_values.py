@@ -10,6 +10,7 @@ from ._message import BYTES, Message
 
 NOT_TEXT = re.compile("[\0\ud800-\udfff]")  # PostgreSQL rejects these in text and jsonb
 MAX_BIGINT = 2**63 - 1
+JSON = json.JSONEncoder(allow_nan=False, ensure_ascii=False)  # SQL_ASCII refuses an escape such as \u00e9
 
 
 def as_stored(message: Message) -> Message:
@@ -34,7 +35,7 @@ def content(message: Message) -> dict[str, object]:
 
 def payload_size(message: Message) -> int:
     payload = message.payload or message.payload_text or b""
-    return len(_utf8(payload) if isinstance(payload, str) else payload)
+    return len(utf8(payload) if isinstance(payload, str) else payload)
 
 
 def as_text(payload: bytes) -> str | None:
@@ -42,6 +43,10 @@ def as_text(payload: bytes) -> str | None:
     with suppress(UnicodeDecodeError):
         return None if b"\0" in payload else payload.decode()
     return None
+
+
+def utf8(text: str) -> bytes:
+    return text.encode(errors="surrogatepass")
 
 
 def readable(text: str) -> str:
@@ -67,7 +72,7 @@ def _text(name: str, value: object) -> str | None:
         return None
     if not isinstance(value, str):
         raise wrong_type(name, "a string or bytes", value)
-    return r"\x" + _utf8(value).hex() if NOT_TEXT.search(value) else value
+    return r"\x" + utf8(value).hex() if NOT_TEXT.search(value) else value
 
 
 def _position(value: object) -> int | None:
@@ -87,10 +92,10 @@ def _payload(message: Message) -> dict[str, object]:
         return {"payload": data}
     if not isinstance(text, str):
         raise wrong_type("payload_text", "a string", text)
-    if data is not None and data != _utf8(text):  # a polled message has both
+    if data is not None and data != utf8(text):  # a polled message has both, and so can that of a handler
         raise ValueError("payload and payload_text differ: pass only one of them")
     # The inbox stores the same bytes either way, but only ASCII is valid text in each encoding of a database (W14).
-    return {"payload_text": text} if data is None and text.isascii() and "\0" not in text else {"payload": _utf8(text)}
+    return {"payload_text": text} if data is None and text.isascii() and "\0" not in text else {"payload": utf8(text)}
 
 
 def _bytes(name: str, value: object) -> bytes | None:
@@ -106,7 +111,10 @@ def _json(headers: object) -> bytes | None:
         return None
     if not isinstance(headers, dict | list):
         raise wrong_type("headers", "a dict", headers)
-    return json.dumps(_readable_json(headers), allow_nan=False, ensure_ascii=False).encode()  # SQL_ASCII refuses \u00e9
+    text = JSON.encode(headers)
+    if r"\u0000" in text or NOT_TEXT.search(text):
+        text = JSON.encode(_readable_json(headers))
+    return text.encode()
 
 
 def _readable_json(value: object) -> object:
@@ -115,7 +123,3 @@ def _readable_json(value: object) -> object:
     if isinstance(value, list | tuple):
         return [_readable_json(it) for it in value]
     return readable(value) if isinstance(value, str) else value
-
-
-def _utf8(text: str) -> bytes:
-    return text.encode(errors="surrogatepass")

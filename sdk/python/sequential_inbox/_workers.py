@@ -15,11 +15,11 @@ from ._backpressure import SECONDS_EACH, Backpressure
 from ._batch_size import BatchSize
 from ._batches import Batches
 from ._bulk import lists_or_batches
+from ._cancellation import Cancelled, WorkerState, current_worker
 from ._concurrency import BULK_MESSAGES_PER_TASK
 from ._deadline import PROMPT_SECONDS
 from ._errors import is_outage, sqlstate
 from ._gate import gate
-from ._handler import Cancelled, WorkerState, current_worker
 from ._leases import Leases, runs
 from ._message import Message, Outcome
 from ._names import DATABASE, Name, NameInUse, names
@@ -46,7 +46,7 @@ log = logging.getLogger("sequential_inbox")
 
 
 class Workers:
-    """One call of work(). `process` is the consumer's public method, so that a subclass sees each single message."""
+    """One call of work(). If a subclass overrides process(), `process` calls that, so that it sees each single message."""
 
     def __init__(
         self, consumer: Processor[Any], process: Process, concurrency: int, stop: Event, size: BatchSize,
@@ -57,8 +57,7 @@ class Workers:
         self.leases = Leases(consumer)
         self.workers: set[WorkerState] = set()  # only the busy workers
         self.draining: set[WorkerState] = set()  # the busy workers that have a backlog, for which the broker's loop slows down
-        enough = min(consumer.batch_size, BULK_MESSAGES_PER_TASK) if consumer._is_bulk() else 0
-        self.trickle = Trickle(enough, min(PAUSE_SECONDS, consumer.poll_interval.total_seconds()))
+        self.trickle = Trickle(self.enough(), min(PAUSE_SECONDS, consumer.poll_interval.total_seconds()))
         self.permits: list[Permit] = []  # one for each idle worker that the next poll is for
         self.permit_wake = self.style.event()  # ends the wait for a permit
         self.wake = self.style.event()  # is set when there may be something to poll
@@ -70,6 +69,10 @@ class Workers:
         self.has_failed = False
         self.has_name = False
         self.has_leases = False  # true from just before a poll's COMMIT until the workers have its messages
+
+    def enough(self) -> int:
+        """Returns how many messages a poll must have, or it counts as short. A full list is never short."""
+        return min(self.size.messages(), BULK_MESSAGES_PER_TASK) if self.consumer._is_bulk() else 0
 
     def is_alive(self) -> bool:
         """Returns false after a fatal error, or if handlers that have outlived their lease hold everything up (W33).
@@ -203,6 +206,7 @@ class Workers:
     async def dispatch(self, start: Start) -> None:
         """Polls once, and starts a worker for each share of the result."""
         idle = len(self.permits)
+        self.trickle.enough = self.enough()
         self.trickle.begin_poll()
         if self.may_have_missed:
             self.had_result, self.may_have_missed = True, False  # busy until this poll has ended

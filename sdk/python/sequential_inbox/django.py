@@ -3,7 +3,7 @@
 import logging
 import math
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ from django.utils.connection import ConnectionProxy
 from ._consumers import Blocking
 from ._deadline import Deadline
 from ._drivers import driver_class
-from ._drivers.base import Driver
+from ._drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
 from ._errors import log_callback
 from ._message import Message
 from ._policy import Isolation
@@ -32,7 +32,7 @@ _log = logging.getLogger("sequential_inbox")
 
 
 class _DjangoThreads(Threads):
-    def run_task(self, coroutine: Coroutine[Any, Any, object]) -> object:
+    def enter_task(self) -> None:
         """Gives the task the cache clients of its thread.
 
         Django keeps them in a context variable. With the task's copy of it, all threads would share the caller's socket,
@@ -44,7 +44,6 @@ class _DjangoThreads(Threads):
                 own.run(caches.__getitem__, alias)
         for variable, value in own.items():
             variable.set(value)
-        return super().run_task(coroutine)
 
     def close_connections(self) -> None:
         connections.close_all()
@@ -93,7 +92,7 @@ class Consumer(Blocking[Callable[[Message], object]]):
     async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         db, own = connections[DEFAULT_DB_ALIAS], None
         try:
-            db.ensure_connection()
+            _connect(db)
             if (is_outermost := not db.in_atomic_block) and not db.get_autocommit():
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
             with _as_a_request(), deadline.watch(lambda cancels: _driver(db).cut(cancels)), ExitStack() as atomic:
@@ -196,7 +195,10 @@ class _DjangoTransaction(Transaction):
     async def abort(self) -> None:
         # The old connection stays in its atomic block for ever, where Django does not reconnect. This thread gets another.
         self.atomic.pop_all()
-        del connections[DEFAULT_DB_ALIAS]
+        if threading.current_thread() is self.thread:
+            del connections[DEFAULT_DB_ALIAS]
+        else:  # this thread has taken over from that of the handler, which keeps its connections
+            self.db.inc_thread_sharing()
         self.is_aborted = True
         if self.was_shared:  # the abandoned handler may go on using them
             for db in self.others:
@@ -204,6 +206,16 @@ class _DjangoTransaction(Transaction):
         if self.db.connection:
             await self.driver.disconnect()
         self.db.close()
+
+
+def _connect(db: Any) -> None:
+    own = db.settings_dict
+    if db.connection is None and lacks_login_limit(db.Database.__name__, own["OPTIONS"]):
+        db.settings_dict = own | {"OPTIONS": own["OPTIONS"] | {"connect_timeout": LOGIN_SECONDS}}
+    try:
+        db.ensure_connection()
+    finally:
+        db.settings_dict = own
 
 
 def _driver(db: Any) -> Driver:

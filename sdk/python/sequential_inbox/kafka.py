@@ -33,7 +33,8 @@ def consume(
     """Processes the records of the topics, and runs as many workers for stored messages as the consumer's `concurrency`.
 
     Await it if the consumer is one for asyncio. `config` has the settings of confluent-kafka, with `bootstrap.servers` and
-    `group.id`. A message's id is the record's last header `id`, its context the Kafka key, and its type the topic.
+    `group.id`. A message's id is the record's last header `id`, its context the Kafka key, and its type the topic. It
+    also gets the headers `kafka_record` and `kafka_timestamp`.
 
     A record is acknowledged once the inbox has it and all earlier ones of its partition. With a `concurrency` above 1, the
     loop reads on while earlier messages run, so a slow message holds back only those with its context or its id. Otherwise
@@ -42,11 +43,13 @@ def consume(
 
     `identify` gets each message, and returns one with another id, context, type or position, as dataclasses.replace() does.
     If it raises Permanent, or a parser's error such as ValueError, the record becomes a dead letter. After any other error,
-    the record is repeated, and all later ones wait. While one call outlives the lease, is_alive() is false.
+    the record is repeated, and all later ones wait. While one call outlives the lease, is_alive() is false. For CloudEvents,
+    pass sequential_inbox.cloudevents.identify.
 
     It runs until `stop` is set, by default at SIGTERM or Ctrl-C, and outlasts outages of Kafka and of the database. The
     running handlers then finish, within the consumer's shutdown_timeout, and Kafka redelivers the records that are
-    unfinished. It raises a fatal error of Kafka or the workers.
+    unfinished. It raises a fatal error of Kafka or the workers, and also ends if a record has a context, but the consumer
+    has no declared sequence.
 
     With `finish_on_stop`, it finishes all records that it has read before it returns, within the shutdown_timeout, unless an
     error has ended it. Set that in a job that stops when it sees its last record.

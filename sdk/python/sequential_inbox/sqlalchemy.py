@@ -16,7 +16,7 @@ from ._consumers import Async, Blocking
 from ._deadline import Deadline
 from ._message import Message
 from ._policy import Isolation
-from ._sessions import NewSession, begin, check_private_members, to_statement
+from ._sessions import NewSession, begin, check_private_members, limit_logins, to_statement
 from ._transaction import Transaction
 from ._values import wrong_type
 
@@ -39,7 +39,9 @@ class Consumer(Blocking[Callable[[Session, Message], object]], _WithEngine[_Sync
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        check_private_members(_engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].driver)
+        engine, _ = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
+        check_private_members(engine.driver)
+        limit_logins(engine)
 
     def _pool_key(self) -> object:
         return _engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].pool

@@ -19,6 +19,7 @@ class Relay:
     def __init__(self, listener: socket.socket) -> None:
         self.listener, self.server = listener, (observer().info.host, observer().info.port)
         self.trips, self.has_answer, self.swallows_begin = 0, True, False
+        self.statements = 0  # that the server has completed
         self.commands: list[bytes] = []
         # By the round trip. Its answer is held back until the function returns, which gets the client's socket.
         self.before_answer: dict[int, Callable[[socket.socket], None]] = {}
@@ -38,6 +39,7 @@ class Relay:
             while data := source.recv(65_536):
                 self.trips += is_request and self.has_answer
                 self.has_answer = not is_request
+                self.statements += 0 if is_request else len(re.findall(b"C\0\0\0.[A-Z]{5}", data, re.DOTALL))
                 if is_request:
                     self.commands += re.findall(b"(BEGIN|COMMIT|ROLLBACK)(?: ISOLATION[^;\0]*)?;?\0", data)
                 elif hold := self.before_answer.pop(self.trips, None):

@@ -55,8 +55,8 @@ def ledger() -> Any:
     return value("SELECT ARRAY(SELECT message_id FROM ledger ORDER BY entry)")
 
 
-def last_error() -> Any:
-    return value("SELECT last_error FROM inbox.inbox_messages ORDER BY id DESC LIMIT 1")
+def last_error(condition: str = "true") -> Any:
+    return value(f"SELECT last_error FROM inbox.inbox_messages WHERE {condition} ORDER BY id DESC LIMIT 1")
 
 
 def skip_backoff() -> None:

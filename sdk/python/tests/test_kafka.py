@@ -28,7 +28,7 @@ from sequential_inbox.kafka import consume
 
 from stacks import NAMES, settled, started
 from support import NEVER, execute, ledger, sessions, stored, until, value
-from topics import BOTH_STYLES, Topic
+from topics import BOTH_STYLES, SENT_AT, Topic
 
 RECORD = Message("id", "key", b"{}", type="topic", message_key=b"key", headers={"kafka_record": "topic-0@0"})
 
@@ -47,7 +47,7 @@ def test_each_consumer_reads_records_and_runs_its_workers(name: str, topic: Topi
         seen.append((message.id, message.context, message.type, message.payload, message.headers))
 
     seen: list[object] = []
-    topic.send("a", headers=[("id", "copied")])
+    topic.send("a", headers=[("id", "copied"), ("kafka_timestamp", "copied")])
     topic.send("b", payload=None)
     topic.send("a")
     topic.send("c", key=b"")
@@ -56,7 +56,7 @@ def test_each_consumer_reads_records_and_runs_its_workers(name: str, topic: Topi
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 3))
     assert [it for it in ledger() if it != "c"] == ["a", "b"] and topic.committed() == 4
     assert sorted(seen, key=str) == [
-        (id, context, topic.name, payload, {"id": id, "kafka_record": f"{topic.name}-0@{offset}"})
+        (id, context, topic.name, payload, {"id": id, "kafka_record": f"{topic.name}-0@{offset}", "kafka_timestamp": str(SENT_AT)})
         for id, context, payload, offset in [("a", "key", b"{}", 0), ("b", "key", None, 1), ("c", None, b"{}", 3)]
     ]
 
@@ -74,15 +74,15 @@ def test_bad_content_is_a_dead_letter_and_other_errors_repeat(name: str, topic: 
         await settled(type(consumer).process_batch(consumer, messages))
 
     errors, outages = [ConnectionError("secret"), Postpone(0)], [OSError("secret")]
-    for payload in b'{"id": "a"}', b"<order/>", b'{"id": 7}':
-        topic.send(None, payload=payload)
+    for key, payload in (b"a", b'{"id": "a"}'), (b"b", b"<order/>"), (b"c", b'{"id": 7}'):
+        topic.send(None, key, payload)
     with started(name, size=2) as stack:
         consumer = stack.consumer("billing", stack.book)
         consumer.process_batch = process_batch if stack.runner else lambda it: finish(process_batch(it))
         given = identify if stack.runner else lambda it: finish(identify(it))
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2), identify=given)
     assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["a", "7"], 3, 1)
-    assert execute("SELECT convert_from(payload, 'UTF8'), headers FROM inbox.sequenced_message") == [
+    assert execute("SELECT convert_from(payload, 'UTF8'), headers - 'kafka_timestamp' FROM inbox.sequenced_message") == [
         ("<order/>", {"id": None, "kafka_record": f"{topic.name}-0@1", "identity_error": "JSONDecodeError"})
     ]
     assert caplog.text.count("will be repeated") == 3 and "secret" not in caplog.text
@@ -107,15 +107,16 @@ def test_an_identify_that_hangs_is_reported(blocks_event_loop: bool, topic: Topi
     assert probes == [False, True]
 
 
-def test_a_header_that_confluent_kafka_cannot_read_stops_nothing(topic: Topic) -> None:
+def test_a_header_that_confluent_kafka_cannot_read_holds_back_only_its_key(topic: Topic) -> None:
     for _ in range(20):  # so that the interpreter has optimized the code that reads them
         topic.send("a")
     topic.send_header(b"\xff")
-    topic.send("b")
+    topic.send("waits")
+    topic.send("b", key=b"other")
     with started("psycopg2", size=2) as stack:
         topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: "b" in ledger()))
-    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["a", "b"], 22, 1)
-    assert value("SELECT headers ->> 'identity_error' FROM inbox.sequenced_message") == "SystemError"  # at the call itself
+    assert (ledger(), topic.committed(), value("SELECT count(*) FROM inbox.inbox_dead_letters")) == (["a", "b"], 23, 1)
+    assert value("SELECT max(headers ->> 'identity_error') FROM inbox.sequenced_message") == "SystemError"  # at the call itself
 
 
 @mark.parametrize(("name", "concurrency"), [("django", 2), ("psycopg2", 1), ("asyncpg", 2)])
@@ -278,9 +279,11 @@ def fail(error: Exception, cause: Exception | None = None, context: Exception | 
     (lambda it: replace(it, position="1"), "TypeError"),
 ])
 def test_bad_content_takes_the_identity_away(identify: Any, kind: str) -> None:
-    headers = {"kafka_record": "topic-0@0", "identity_error": kind}
-    expected = Message(None, payload=b"{}", message_key=b"key", headers=headers)
-    assert finish(identified("billing", RECORD, identify, False, logged=set())) == expected
+    result = finish(identified("billing", RECORD, identify, False, logged=set()))
+    headers = dict(result.headers or {})
+    assert kind in headers.pop("identity_error_text") and headers == {"kafka_record": "topic-0@0", "identity_error": kind}
+    expected = replace(RECORD, context=None, type=None) if kind == "Permanent" else RECORD
+    assert result == replace(expected, id=None, headers=result.headers)
 
 
 @mark.parametrize(("identify", "kind"), [

@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises, warns
+from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox import sqlalchemy as inbox
 from sequential_inbox._sessions import check_private_members
 from sqlalchemy import __version__, create_engine, event, table, text
-from sqlalchemy.exc import SAWarning, SQLAlchemyError
+from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -161,9 +161,17 @@ def test_a_failure_is_recorded_if_a_hook_of_the_engine_has_fixed_the_isolation_l
         assert inbox.Consumer(own.source, "plain", lambda *_: 1 / 0).process(Message("m")) == "retry"
 
 
-def test_a_handler_that_asks_for_another_isolation_level_is_warned(stack: Stack) -> None:
-    async def handle(session: Any, message: Message) -> None:
-        await settled(session.connection(execution_options={"isolation_level": "SERIALIZABLE"}))
+@mark.parametrize("way", ["single", "batch", "list"])
+def test_a_handler_gets_the_isolation_level_that_it_asks_its_session_for(stack: Stack, way: str) -> None:
+    """The first request is swallowed, and the second is for a weaker level."""
 
-    with warns(SAWarning, match="execution_options ignored"):
-        stack.run(stack.consumer("plain", handle).process(Message("m")))
+    async def handle(session: Any, given: Any) -> None:
+        with suppress(Exception):
+            await settled(session.connection(execution_options={"isolation_level": "SERIALIZABLE"}))
+        await settled(session.connection(execution_options={"isolation_level": "READ COMMITTED"}))
+        for _ in given if way == "list" else [given]:
+            await stack.book(session, Message(await stack.execute(session, "SHOW transaction_isolation")))
+
+    consumer = (stack.bulk_consumer if way == "list" else stack.consumer)("plain", handle, batch_size=1 if way == "single" else 4)
+    assert stack.run(consumer.process_batch(messages())) == ["processed"] * 4
+    assert (ledger(), transactions()) == (["serializable"] * 4, 1 if way == "list" else 4)

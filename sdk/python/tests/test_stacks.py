@@ -2,10 +2,12 @@
 
 import asyncio
 import gc
+import logging
 import signal
 import threading
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -13,7 +15,7 @@ from unittest.mock import patch
 from weakref import WeakSet
 
 import psycopg2
-from pytest import FixtureRequest, fixture, mark, raises
+from pytest import FixtureRequest, LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone
 
 from stacks import NAMES, Stack, settled, started
@@ -119,6 +121,38 @@ def test_a_follow_up_is_stored_only_if_its_handler_succeeds(stack: Stack, batch_
     consumer = stack.consumer("billing", handle, batch_size=batch_size)
     outcomes = stack.run(consumer.process_batch(Message(it, it) for it in "abcd"))
     assert (outcomes, stored()) == (["processed", "retry", "processed", "processed"], ["after a", "after c", "after d", "b"])
+
+
+@mark.parametrize("given", [Message("m", payload=b"old"), Message("m", payload_text="old")])
+def test_a_copy_of_the_message_has_its_new_payload_at_each_attempt(stack: Stack, given: Message) -> None:
+    async def handle(db: Any, message: Message) -> None:
+        assert message.payload == b"old"
+        message = replace(message, type="copied")
+        copies = replace(message, payload=b"new"), replace(message, payload_text="new"), replace(message, payload=None), message
+        for index, it in enumerate(copies):
+            await settled(mail.put(replace(it, id=str(index)), within=db))
+        seen.append(await stack.execute(db, payloads))
+        raise Postpone(0)
+
+    seen: list[str] = []
+    payloads = """SELECT string_agg(coalesce(convert_from(payload, 'UTF8'), 'none'), ' ' ORDER BY id)
+        FROM inbox.sequenced_message WHERE message_type = 'mail'"""
+    consumer, mail = stack.consumer("plain", handle), stack.consumer("mail", stack.book)
+    assert stack.run(consumer.process(given)) == "postponed"
+    until(lambda: [stack.run(consumer.process(it)) for it in stack.run(consumer.poll(1))])
+    assert seen == ["new new none old"] * 2
+
+
+@mark.parametrize("is_bulk", [False, True])
+def test_only_the_debug_log_has_the_text_of_an_error(stack: Stack, is_bulk: bool, caplog: LogCaptureFixture) -> None:
+    async def handle(db: Any, given: object) -> None:
+        raise RuntimeError from ValueError(secret)
+
+    secret = "4111-1111"
+    caplog.set_level(logging.DEBUG, "sequential_inbox")
+    consumer = (stack.bulk_consumer if is_bulk else stack.consumer)("plain", handle, batch_size=4)
+    stack.run(consumer.process_batch(messages()))
+    assert [it.levelno for it in caplog.records if secret in it.getMessage()] == [logging.DEBUG] * 5
 
 
 def test_an_invalid_message_fails_the_transaction_of_the_caller(stack: Stack) -> None:

@@ -10,7 +10,7 @@ from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
 
 from stacks import started
-from support import execute, ledger
+from support import execute, ledger, stored
 from topics import BOTH_STYLES, Topic
 
 
@@ -63,10 +63,10 @@ def test_a_loop_that_finishes_each_poll_names_a_refused_record(name: str, topic:
 def test_a_record_without_an_id_does_not_wait_for_another(missing: str | None, topic: Topic) -> None:
     async def handle(db: Any, message: Message) -> None:
         if message.id == "a1":
-            await stack.until(ledger)
+            await stack.until(lambda: len(stored()) == 2 and ledger())
         await stack.book(db, message)
 
-    topic.send_together([("a1", b"a"), (missing, b"a"), (missing, b"b"), (missing, None), ("b1", b"b")])
+    topic.send_together([("a1", b"a"), (missing, b"a"), (missing, b"c"), (missing, None), ("b1", b"b")])
     with started("psycopg2", size=4) as stack:
         consumer = stack.consumer("billing", handle, concurrency=2)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2))

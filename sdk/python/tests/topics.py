@@ -14,6 +14,7 @@ from stacks import Stack, settled
 from support import PATIENCE
 
 BOTH_STYLES = ["psycopg2", "asyncpg"]
+SENT_AT = 1_800_000_000_123  # the timestamp of each record of send()
 
 
 @cache
@@ -34,7 +35,7 @@ class Topic:
             self.config["group.protocol"] = "consumer"
 
     def send(self, id: str | None, key: bytes | None = b"key", payload: bytes | None = b"{}", headers: Any = ()) -> None:
-        self.producer.produce(self.name, payload, key, partition=0, headers=[*headers, ("id", id)])
+        self.producer.produce(self.name, payload, key, partition=0, headers=[*headers, ("id", id)], timestamp=SENT_AT)
         assert self.producer.flush(PATIENCE) == 0
 
     def send_together(self, ids_and_keys: Iterable[tuple[str | None, bytes | None]], partition: int = 0) -> None:
@@ -54,8 +55,9 @@ class Topic:
         config = ctypes.c_void_p(library.rd_kafka_conf_new())
         library.rd_kafka_conf_set(config, b"bootstrap.servers", self.config["bootstrap.servers"].encode(), None, 0)
         producer = ctypes.c_void_p(library.rd_kafka_new(0, config, None, 0))
-        end, topic, partition, header = 0, 1, 3, 9  # rd_kafka_vtype_t
-        library.rd_kafka_producev(producer, topic, self.name.encode(), partition, 0, header, name, b"", ctypes.c_long(0), end)
+        end, topic, partition, value, key, header = 0, 1, 3, 4, 5, 9  # rd_kafka_vtype_t
+        fields = partition, 0, value, b"{}", ctypes.c_size_t(2), key, b"key", ctypes.c_size_t(3), header, name, b"", ctypes.c_long(0)
+        library.rd_kafka_producev(producer, topic, self.name.encode(), *fields, end)
         assert library.rd_kafka_flush(producer, PATIENCE * 1000) == 0
         library.rd_kafka_destroy(producer)
 

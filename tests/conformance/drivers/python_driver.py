@@ -202,7 +202,7 @@ class Driver(ABC):
     async def effect(self, db: Any, name: str, it: Message) -> Any:
         fault = await self.query(db, EFFECT, {
             "consumer": name, "id": it.id, "context": it.context, "type": it.type, "position": it.position,
-            "payload": it.payload if it.payload_text is None else it.payload_text.encode(),
+            "payload": it.payload,
             "headers": None if it.headers is None else json.dumps(it.headers), "key": it.message_key, "attempts": it.attempts,
         })
         return fault.decode() if isinstance(fault, bytes) else fault  # psycopg decodes no text in SQL_ASCII

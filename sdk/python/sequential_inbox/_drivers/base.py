@@ -3,14 +3,16 @@
 A tracer may have replaced the connection with a proxy, so nothing here depends on its type().
 """
 
+import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Protocol
 
 from .._policy import Isolation
 
 CANCEL_SECONDS = 5
+LOGIN_SECONDS = 130  # the default of psycopg 3
 
 
 class Driver(Protocol):
@@ -52,6 +54,12 @@ class Driver(Protocol):
 
     async def disconnect(self) -> None:
         """Prepares the ORM's close() of a connection that another thread or task may be using."""
+
+
+def lacks_login_limit(driver: str, options: Mapping[str, object]) -> bool:
+    """Returns whether a login that gets no answer would wait for ever. Only psycopg2 has no limit by default."""
+    has_own = "connect_timeout" in options or "connect_timeout" in str(options.get("dsn")) or "PGCONNECT_TIMEOUT" in os.environ
+    return driver == "psycopg2" and not has_own
 
 
 def shut_down(descriptor: int) -> None:

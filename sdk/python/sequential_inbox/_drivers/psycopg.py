@@ -8,16 +8,18 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any
 
-from psycopg import AsyncConnection, Connection, Error
+from psycopg import AsyncConnection, Connection, Error, OperationalError
 from psycopg.abc import PQGen
-from psycopg.pq import PollingStatus, TransactionStatus
-from psycopg.pq.abc import PGcancelConn
+from psycopg.errors import error_from_result
+from psycopg.pq import ConnStatus, ExecStatus, PollingStatus, TransactionStatus
+from psycopg.pq.abc import PGcancelConn, PGresult
 
 from .._policy import Isolation
 from .base import CANCEL_SECONDS, shut_down
 
 LOCK_SECONDS = 1
 NO_TRANSACTION = TransactionStatus.IDLE, TransactionStatus.UNKNOWN
+READY = TransactionStatus.IDLE, TransactionStatus.INTRANS
 
 
 class Psycopg:
@@ -42,6 +44,32 @@ class Psycopg:
         finally:
             self.db._begin_statement = own
 
+    @contextmanager
+    def waiting_in_libpq(self) -> Iterator[None]:
+        """Makes psycopg run its commands within the block, such as BEGIN and COMMIT, with one blocking call of libpq.
+
+        Its own way gives up the GIL about eight times for each. With 16 busy threads, each time costs a switch to another
+        thread, and those switches take more time than the rest of the client. A cut still ends the wait.
+        """
+        db, usual = self.db, self.db._exec_command
+
+        def exec_command(command: Any, *arguments: Any, **options: Any) -> PQGen[PGresult | None]:
+            is_busy = db._pipeline or db.pgconn.transaction_status not in READY  # libpq would end a COPY in silence
+            if is_busy or arguments or options or not isinstance(command, bytes):
+                return (yield from usual(command, *arguments, **options))
+            result = db.pgconn.exec_(command)
+            if db.pgconn.status != ConnStatus.OK:
+                raise OperationalError(db.pgconn.error_message.decode(errors="replace"))
+            if result.status == ExecStatus.FATAL_ERROR:
+                raise error_from_result(result, db.info.encoding)
+            return result
+
+        setattr(db, "_exec_command", exec_command)  # noqa: B010
+        try:
+            yield
+        finally:
+            del db._exec_command
+
     async def begin(self, isolation: Isolation | None) -> None:
         with suppress(Error), self.beginning_at(isolation):
             await self.run(self.db._start_query())
@@ -50,7 +78,10 @@ class Psycopg:
         return self.is_intact() and not self.db._num_transactions  # psycopg's count of open transaction() blocks
 
     async def send_rollback(self) -> None:
-        await self.run(self.db._exec_command(b"ROLLBACK"))
+        await self.send(b"ROLLBACK")
+
+    async def send(self, command: bytes) -> None:
+        await self.run(self.db._exec_command(command))
 
     async def run(self, operation: PQGen[object]) -> None:
         if isinstance(self.db, Connection):

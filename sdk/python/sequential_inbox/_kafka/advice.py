@@ -3,9 +3,10 @@
 The log shows these fixed texts, because the server's own message can quote a payload.
 """
 
+from .._errors import noted_record
+
 # The clients for the other languages have the same list.
 ADVICE = {
-    ("42704",): "declare the consumer's sequence, or drop the context in identify",
     ("22023",): "check whether the message's type, by default its topic, belongs to another sequence",
     ("3F000", "42883", "42P01"): "install or upgrade the inbox, or correct its schema",
     ("42501",): "call inbox_grant(role, 'consumer'), and check CONNECT and row-level security",
@@ -13,6 +14,16 @@ ADVICE = {
     ("25006",): "connect to a primary that accepts writes",
     ("28000", "28P01", "3D000"): "check the database's name, the role and its password",
 }
+
+
+def undeclared(consumer: str, cause: Exception) -> Exception:
+    """Returns the error that ends the loop if a record has a context, but no sequence is declared. No repeat could help."""
+    error = RuntimeError(
+        f"the consumer {consumer!r} has no sequence for the context {noted_record(cause)} (42704): "
+        "declare the consumer's sequence, or drop the context in identify"
+    )
+    error.__cause__ = cause
+    return error
 
 
 def advice_for(sqlstate: str) -> str:

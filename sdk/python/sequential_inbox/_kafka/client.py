@@ -7,7 +7,7 @@ import time
 from typing import Any, NamedTuple
 
 from .._message import Message
-from .identity import unidentified
+from .library_log import LibraryLog
 from .offsets import Offsets, Ticket
 from .settings import addresses
 
@@ -24,6 +24,7 @@ POLL_SECONDS = 0.1  # a poll waits this long for a record, and so delays a stop 
 # partition again.
 FATAL = confluent_kafka.KafkaError._FATAL, confluent_kafka.KafkaError._AUTO_OFFSET_RESET
 ALL_BROKERS_DOWN = confluent_kafka.KafkaError._ALL_BROKERS_DOWN
+MARKER_SECONDS = 1  # between two looks for the markers of transactions
 ADVICE_SECONDS = 30  # between two warnings that no broker answers; librdkafka reports that after each attempt
 NO_BROKER = (
     "%s: no Kafka broker keeps a connection open: check that %s is running and reachable, "
@@ -36,6 +37,7 @@ log = logging.getLogger("sequential_inbox")
 class Record(NamedTuple):
     message: Message
     ticket: Ticket
+    header_error: Exception | None  # why the message lacks the record's headers
 
 
 class Client:
@@ -44,12 +46,13 @@ class Client:
         self.offsets = Offsets()
         self.group = Group(consumer, self.offsets, settings)
         self.kafka: Any = None
-        self.advised_at = -math.inf
+        self.advised_at = self.looked_at = -math.inf
 
     async def subscribe(self) -> None:
         own = self.settings.get("error_cb")
         callback = self.on_error if own is None or callable(own) else own  # confluent-kafka refuses any other value
-        self.kafka = confluent_kafka.Consumer(self.settings | {"error_cb": callback})  # with OAuth, it waits for a token
+        ours = LibraryLog(self.settings, self.group.note_recreated).settings() | {"error_cb": callback}
+        self.kafka = confluent_kafka.Consumer(self.settings | ours)  # with OAuth, it waits for a token
         group = self.group
         self.kafka.subscribe(self.topics, on_assign=group.on_assign, on_revoke=group.on_revoke, on_lost=group.on_lost)
 
@@ -63,12 +66,18 @@ class Client:
 
     async def poll(self, size: int) -> list[Record]:
         """Waits for one record, and adds those that have already arrived."""
-        if (first := self.kafka.poll(POLL_SECONDS)) is None:
-            return []
-        records = self.records([first])  # it gets its ticket now, because the next call can serve a rebalance
-        return records + self.records(self.kafka.consume(size - 1, timeout=0)) if size > 1 else records
+        first = self.kafka.poll(POLL_SECONDS)
+        records = self.records([] if first is None else [first])  # it needs its ticket before the next call serves a rebalance
+        if first is not None and size > 1:
+            records += self.records(self.kafka.consume(size - 1, timeout=0))
+        if time.monotonic() >= self.looked_at + MARKER_SECONDS:
+            self.looked_at = time.monotonic()
+            self.group.pass_markers(self.kafka)
+        return records
 
     def records(self, events: list[Any]) -> list[Record]:
+        if outdated := self.group.end_poll(self.kafka):
+            events = [it for it in events if it.topic() not in outdated]
         for event, error in ((it, error) for it in events if (error := it.error()) is not None):
             if error.code() in FATAL:
                 failure = confluent_kafka.KafkaException(error)
@@ -78,7 +87,7 @@ class Client:
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
         records = [it for it in events if it.error() is None]
         tickets = self.offsets.read(((it.topic(), it.partition()), it.offset(), it.leader_epoch()) for it in records)
-        return [Record(read(it), ticket) for it, ticket in zip(records, tickets, strict=True)]
+        return [read(it, ticket) for it, ticket in zip(records, tickets, strict=True)]
 
     async def store(self) -> None:
         if self.kafka is not None:
@@ -92,14 +101,20 @@ class Client:
             kafka.close()
 
 
-def read(record: Any) -> Message:
+def read(record: Any, ticket: Ticket) -> Record:
     """Turns a record into a message, in the same way as the clients for the other languages, so that they can share a group."""
-    payload, key = record.value(), record.key()
-    place = {"kafka_record": f"{record.topic()}-{record.partition()}@{record.offset()}"}
+    headers, header_error = {}, None
     try:
         # If a name is not UTF-8, headers() sets an error, but returns a list whose use crashes the process. call() always
         # notices that error, unlike a direct call that the interpreter has optimized.
-        headers = dict(operator.call(record.headers) or []) | place  # of two with one name, the last counts
+        headers = dict(operator.call(record.headers) or [])  # of two with one name, the last counts
     except (SystemError, UnicodeDecodeError) as error:
-        return unidentified(Message(None, payload=payload, message_key=key, headers=place), error)
-    return Message(headers.get("id"), key or None, payload, type=record.topic(), message_key=key, headers=headers)
+        header_error = error
+    key, topic, (_, timestamp) = record.key(), record.topic(), record.timestamp()
+    headers["kafka_record"] = f"{topic}-{record.partition()}@{record.offset()}"
+    if timestamp >= 0:
+        headers["kafka_timestamp"] = str(timestamp)
+    else:
+        headers.pop("kafka_timestamp", None)
+    message = Message(headers.get("id"), key or None, record.value(), type=topic, message_key=key, headers=headers)
+    return Record(message, ticket, header_error)

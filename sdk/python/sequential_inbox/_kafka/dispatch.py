@@ -9,14 +9,12 @@ A task takes its share before it has a permit and a connection, because each of 
 from the pool. If it gets none, it gives the share back.
 """
 
-import _thread
-import inspect
 import logging
 import math
 import threading
 import time
 from collections.abc import Sequence
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from dataclasses import dataclass
 from heapq import heappop, heappush
 from typing import Any, NamedTuple, Protocol
@@ -24,15 +22,16 @@ from typing import Any, NamedTuple, Protocol
 from .._batches import Batches
 from .._bulk import lists_or_batches
 from .._concurrency import BULK_MESSAGES_PER_TASK, is_without_connection, semaphore_for_caller, share_size
-from .._consumers import AnyStyle, Async, Blocking
-from .._errors import sqlstate
+from .._consumers import AnyStyle
+from .._errors import lacks_sequence, sqlstate
 from .._message import Message, Outcome
 from .._permits import Caller
 from .._policy import DEFAULT_LIST_SIZE
 from .._processor import Job
-from .._styles import Event, Start, Task
+from .._styles import Event, Start, Task, has_greenlets
 from .._transaction import on_begin
 from .._workers import TICK_SECONDS
+from .advice import undeclared
 from .bounds import Bounds
 from .caution import Caution, Running
 from .identity import place
@@ -72,7 +71,6 @@ class Loop(Protocol):
 class Queued(NamedTuple):
     job: Job
     ticket: Ticket
-    context: Context  # the loop's context variables when it added the message, which the handler gets
 
 
 @dataclass(eq=False)
@@ -97,11 +95,9 @@ def can_read_on(consumer: AnyStyle[Any]) -> bool:
     connection. And whoever has overridden process_batch(), say to set a tenant, must go on seeing each message. If
     gevent has replaced the threads with greenlets, each wait for a record would block all running handlers.
     """
-    has_greenlets = not inspect.isbuiltin(_thread.get_ident)
-    method = inspect.getattr_static(consumer, "process_batch")
-    is_overridden = method is not Blocking.process_batch and method is not Async.process_batch
+    is_overridden = consumer._overrides("process_batch")
     is_concurrent = consumer.concurrency > 1 and consumer.isolation != "serializable"
-    return is_concurrent and not (is_overridden or has_greenlets) and semaphore_for_caller(consumer) is not None
+    return is_concurrent and not (is_overridden or has_greenlets()) and semaphore_for_caller(consumer) is not None
 
 
 class Dispatcher:
@@ -111,6 +107,8 @@ class Dispatcher:
         """`starts` has one function for each of the `concurrency` tasks, and each has its own thread."""
         self.consumer, self.loop, self.starts, self.style = consumer, loop, starts, consumer._style
         self.offsets = offsets
+        self.context = copy_context()  # each task gets a copy, whichever task starts it
+        self.wakes = [self.style.event() for _ in starts]
         self.tasks: set[Task] = set()
         self.changed = self.style.event()  # wakes run()
         self.may_have_room = self.style.event()  # wakes wait_for_room()
@@ -130,8 +128,8 @@ class Dispatcher:
         self.taken_at = self.finished_at = self.warned_at = self.retry_at = -math.inf
 
     def add(self, messages: list[Message], tickets: list[Ticket]) -> None:
-        consumer, context = self.consumer, copy_context()
-        arrivals = [arrival_of(consumer._prepare(it), ticket, context) for it, ticket in zip(messages, tickets, strict=True)]
+        consumer = self.consumer
+        arrivals = [arrival_of(consumer._prepare(it), ticket) for it, ticket in zip(messages, tickets, strict=True)]
         semaphore = consumer._semaphore()  # the application can resize or replace the pool
         with self.lock:
             self.semaphore, self.most_tasks = semaphore, min(len(self.starts), semaphore.limit or len(self.starts))
@@ -195,7 +193,7 @@ class Dispatcher:
                 due.append(self.take_share())
         for share in due:
             # The task gets a copy of the context in which it is started. Only one thread at a time can be in a context.
-            task = share.entries[0].message.context.copy().run(self.starts[share.slot], self.run_task(share))
+            task = self.context.copy().run(self.starts[share.slot], self.run_task(share))
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
         return seconds
@@ -217,7 +215,7 @@ class Dispatcher:
     def seconds_until_next_list(self) -> float:
         """Returns how long a list must wait before it starts beside the running ones."""
         queue, batch_size, now = self.queue, self.consumer.batch_size, time.monotonic()
-        is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, batch_size))
+        is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, self.consumer._reader_size.messages()))
         due_at = now if is_long else self.taken_at + LIST_INTERVAL_SECONDS
         if self.caution.covers(now):
             running = [it.running for it in self.shares if it.entries]
@@ -235,7 +233,7 @@ class Dispatcher:
         batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
         self.taken_at = time.monotonic()
         slot, has_company = heappop(self.free_slots), bool(self.shares)
-        share = Share(entries, batches, self.style.event(), slot, self.taken_at, Running(self.taken_at), has_company)
+        share = Share(entries, batches, self.wakes[slot], slot, self.taken_at, Running(self.taken_at), has_company)
         if len(self.shares) == 1:  # of several, each has company already
             next(iter(self.shares)).has_company = True
         self.shares.add(share)
@@ -255,7 +253,9 @@ class Dispatcher:
             try:
                 await self.run_share(share)
             except Exception as error:
-                if is_without_connection(error):
+                if lacks_sequence(error):
+                    self.loop.fail(undeclared(self.consumer.name, error))
+                elif is_without_connection(error):
                     await self.pause_after_refusal(share, error)
                 else:
                     self.set_aside(share, error)
@@ -385,7 +385,7 @@ class Dispatcher:
         self.loop.warn_of_repeat(error)
 
 
-def arrival_of(job: Job, ticket: Ticket, context: Context) -> Arrival[Queued]:
+def arrival_of(job: Job, ticket: Ticket) -> Arrival[Queued]:
     job.has_other_tasks = True
     size = sum(len(it) for it in job.arguments.values() if isinstance(it, bytes | str))
-    return Arrival(Queued(job, ticket, context), job.order_keys(), size)
+    return Arrival(Queued(job, ticket), job.order_keys(), size)

@@ -8,8 +8,9 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import FrozenInstanceError, replace
+from traceback import format_exception_only
 
-from .._errors import causes, decision, is_instance, kind_and_stack, sqlstate
+from .._errors import as_ascii, causes, decision, is_instance, kind_and_stack, sqlstate
 from .._handler import fresh
 from .._message import Message, Permanent
 from .._values import as_stored, envelope, wrong_type
@@ -46,6 +47,8 @@ OUTAGES = {
     "urllib3.exceptions.HTTPError",
 }
 
+MAX_ERROR_TEXT = 2000
+
 log = logging.getLogger("sequential_inbox")
 
 
@@ -80,11 +83,13 @@ def place(message: Message) -> str:
 def unidentified(message: Message, error: Exception) -> Message:
     """Returns the message without an id, which the inbox stores as a dead letter.
 
-    The inbox recognizes its redelivery by content and headers. The headers therefore get only the error's class: its text
-    could vary, and each redelivery would then leave another dead letter.
+    It keeps its context, so that later records of its key wait for it, unless the application has given it up. The inbox
+    moves `identity_error_text` to `last_error`, and ignores it when it recognizes a redelivery, because the text can vary.
     """
-    headers = {**(message.headers or {}), "identity_error": type(error).__name__}
-    return Message(None, payload=message.payload, message_key=message.message_key, headers=headers)
+    text = "Caused by: ".join("".join(format_exception_only(it)) for it in causes(error)).rstrip()
+    added = {"identity_error": type(error).__name__, "identity_error_text": as_ascii(text)[:MAX_ERROR_TEXT]}
+    message = replace(message, id=None, headers={**(message.headers or {}), **added})
+    return replace(message, context=None, type=None) if isinstance(decision(error), Permanent) else message
 
 
 def is_bad_content(error: Exception) -> bool:

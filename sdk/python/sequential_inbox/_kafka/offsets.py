@@ -9,6 +9,8 @@ Each record that the loop reads gets a *ticket*, which the loop finishes when th
    copies that the loop reads after the rebalance wait behind all the originals.
 4. They stop doing that if the partition may have been rewound, because its records must then run again. A new *era*
    begins, and the tickets of older eras only hold the offset back until they are finished.
+5. Offsets that hold no record, such as the marker that ends a producer's transaction, count as finished. An offset that
+   stayed on a marker would become invalid when Kafka's retention deletes it.
 """
 
 import threading
@@ -104,6 +106,23 @@ class Offsets:
             for key, it in self.partitions.items():
                 if key in keys or not it.is_assigned:
                     it.is_assigned, it.is_lost = False, True
+
+    def forget(self, topic: str) -> None:
+        """The topic was created again, so no offset that was reached so far is one of its own."""
+        with self.lock:
+            for key, it in self.partitions.items():
+                if key[0] == topic:
+                    it.begin_era()
+                    it.next_to_read = 0
+
+    def next_to_read(self) -> dict[Key, int]:
+        """Returns the lowest offset that the next record of each assigned partition can have."""
+        with self.lock:
+            return {key: it.next_to_read for key, it in self.partitions.items() if it.is_assigned}
+
+    def skip_to(self, key: Key, position: Offset) -> None:
+        """Notes that no record lies between next_to_read() and this higher offset."""
+        self.finish(self.read([(key, position.value - 1, position.leader_epoch)]))
 
     def read(self, records: Iterable[tuple[Key, int, int | None]]) -> list[Ticket]:
         """Takes the partition, offset and leader epoch of each record."""

@@ -8,23 +8,27 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, nullcontext
+from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
 
+from .._cancellation import Cancelled, WorkerState, current_worker
 from .._consumers import Async, Blocking
 from .._deadline import PROMPT_SECONDS
-from .._errors import kind_and_stack, noted_record
-from .._handler import Cancelled, WorkerState, current_worker
+from .._errors import kind_and_stack, lacks_sequence, note_record, noted_record
 from .._message import Message
 from .._policy import DEFAULT_LIST_SIZE, Policy
 from .._processor import requested_delay
 from .._signals import stop_for_work
 from .._styles import Event, Start, Style, Task, Threads, join
+from .._variables import attach, changes, in_context
 from .._workers import TICK_SECONDS
-from .advice import advice_for
+from .advice import advice_for, undeclared
 from .client import Client, Record
 from .dispatch import REPEAT_SECONDS, Dispatcher, can_read_on
-from .identity import Identify, identified, place
+from .identity import Identify, identified, place, unidentified
+from .offsets import Ticket
+from .starts import Starts
 from .watch import Watch
 
 T = TypeVar("T")
@@ -51,6 +55,7 @@ class Service:
         self.is_async = isinstance(consumer, Async)
         self.reader = WorkerState(consumer, can_be_cancelled=consumer.shutdown_timeout is not None, is_reader=True)
         self.watch = Watch(consumer)
+        self.starts = Starts(consumer, str(client.settings.get("group.id")))
         self.stopping = self.style.event()  # the reader reads no more, the workers stop, and the shutdown_timeout runs
         self.halting = self.style.event() if finish_on_stop else self.stopping  # the reader starts and repeats nothing
         self.errors: list[BaseException] = []
@@ -178,41 +183,87 @@ class Service:
         while records:
             messages, delay = await self.identify_first(records)
             tickets, records = [it.ticket for it in records[: len(messages)]], records[len(messages) :]
+            if dispatcher and self.is_halting():
+                return
+            await self.starts.count(messages)
+            messages, tickets = await self.store_suspects(messages, tickets, dispatcher)
             if messages and dispatcher:
                 dispatcher.add(messages, tickets)
             elif messages:
-                await self.deliver(messages)
+                await self.repeat(partial(self.process_batch, messages))
                 self.client.offsets.finish(tickets)
             if records:
                 await self.pause(delay)
+        self.starts.end_poll()
 
     async def identify_first(self, records: list[Record]) -> tuple[list[Message], float]:
         """Returns the messages before the first record for which `identify` fails, and the seconds until its next try."""
-        name = self.consumer.name
         messages: list[Message] = []
-        for message, _ in records:
+        for record in records:
             if self.reader.is_cancelled:
                 raise Cancelled
             try:
-                if self.identify:
-                    call = identified(name, message, self.identify, self.is_async, self.logged_kinds)
-                    message = await self.watch.during(place(message), call)
+                messages.append(await self.identify_one(record))
             except Exception as error:
                 text = "%s: identify for the record %s will be repeated after %s\n%s"
-                log.warning(text, name, place(message), *kind_and_stack(error))
+                log.warning(text, self.consumer.name, place(record.message), *kind_and_stack(error))
                 return messages, seconds_before_repeat(error)
-            if not message.id and "identity_error" not in (message.headers or {}):
-                log.warning("%s: the record %s has no id: check its header `id`, or identify", name, place(message))
-            messages.append(message)
         return messages, 0
 
-    async def deliver(self, messages: list[Message]) -> None:
-        """Repeats process_batch() until the inbox has all messages."""
+    async def identify_one(self, record: Record) -> Message:
+        """`identify` runs in a copy of the loop's context variables, so that what it sets reaches no other record."""
+        name, message = self.consumer.name, record.message
+        if self.identify:
+            context = copy_context()
+            call = identified(name, message, self.identify, self.is_async, self.logged_kinds)
+            message = await self.watch.during(place(message), in_context(context, call))
+            attach(message, changes(copy_context(), context))
+        if record.header_error:
+            log.warning("%s: the record %s has lost its headers: the name of one is not UTF-8", name, place(message))
+        if message.id or "identity_error" in (message.headers or {}):
+            return message
+        if record.header_error:
+            return unidentified(message, record.header_error)
+        log.warning("%s: the record %s has no id: check its header `id`, or identify", name, place(message))
+        return message
+
+    async def store_suspects(
+        self, messages: list[Message], tickets: list[Ticket], dispatcher: Dispatcher | None
+    ) -> tuple[list[Message], list[Ticket]]:
+        """Stores the messages that may have crashed the last processes, and returns the others."""
+        other_messages, other_tickets = [], []
+        for message, ticket in zip(messages, tickets, strict=True):
+            if not self.starts.must_store(message):
+                other_messages.append(message)
+                other_tickets.append(ticket)
+            elif self.reader.is_cancelled or (dispatcher and self.is_halting()):
+                raise Cancelled
+            else:
+                await self.repeat(partial(self.store, message))
+                self.client.offsets.finish([ticket])
+        return other_messages, other_tickets
+
+    async def store(self, message: Message) -> None:
+        try:
+            await self.starts.store(message)
+        except Exception as error:
+            note_record(error, message.headers)
+            raise
+
+    async def process_batch(self, messages: list[Message]) -> None:
+        if self.consumer._overrides("process_batch"):
+            await self.style.call(self.consumer.process_batch, messages)
+        else:
+            await self.consumer._process_batch(messages)
+
+    async def repeat(self, call: Callable[[], Awaitable[None]]) -> None:
+        """Repeats the call until the inbox has its messages."""
         while True:
             try:
-                await self.style.call(self.consumer.process_batch, messages)
-                return
+                return await call()
             except Exception as error:
+                if lacks_sequence(error):
+                    raise undeclared(self.consumer.name, error) from error
                 self.warn_of_repeat(error)
                 seconds = seconds_before_repeat(error)
             await self.pause(seconds)

@@ -1,0 +1,71 @@
+"""Ends a loop of crashes that a record causes.
+
+The inbox counts crashes only for stored messages, and Kafka redelivers a record for ever. So the loop counts how often
+a process has begun to read a partition at the same record. From the third start on, it stores that partition's records
+instead of running them, and the workers find the one that is to blame (W20).
+
+Behind the first record, thousands can follow that have already run. The loop therefore goes on storing up to the end of
+the first poll that has a new message. If the culprit comes later still, each further start gets a poll closer to it.
+"""
+
+import logging
+from typing import Any
+
+from .._consumers import AnyStyle
+from .._errors import kind_and_stack
+from .._message import Message
+from .identity import place
+
+SUFFIX = ": starts"
+MAX_NAME_BYTES = 512  # of a consumer. An id can have twice as many, which leaves room for the record.
+THIRD_START = "%s: this is the third start at the record %s, so the next records are stored in case one crashes the process"
+
+log = logging.getLogger("sequential_inbox")
+
+
+class Starts:
+    def __init__(self, consumer: AnyStyle[Any], group: str) -> None:
+        self.consumer, self.group = consumer, shortened(group, MAX_NAME_BYTES)
+        self.counted: set[str] = set()  # the partitions that this loop has read
+        self.storing: set[str] = set()
+        self.ending: set[str] = set()  # those of `storing` that have had a new message in this poll
+
+    async def count(self, messages: list[Message]) -> None:
+        """Counts a start for each partition that this loop has not read before."""
+        firsts = {partition: it for it in reversed(messages) if (partition := partition_of(it)) not in self.counted}
+        self.counted.update(firsts)
+        if not firsts or self.consumer.test_pool:
+            return
+        name = shortened(self.consumer.name, MAX_NAME_BYTES - len(SUFFIX)) + SUFFIX
+        try:
+            are_third = await self.consumer._count_twice(name, [self.id_of(it) for it in firsts.values()])
+        except Exception as error:  # the records themselves will meet it again, and report it
+            log.debug("%s: a start is not counted after %s\n%s", self.consumer.name, *kind_and_stack(error))
+            return
+        for (partition, message), is_third in zip(firsts.items(), are_third, strict=True):
+            if is_third:
+                self.storing.add(partition)
+                log.warning(THIRD_START, self.consumer.name, place(message))
+
+    def id_of(self, message: Message) -> str:
+        """The timestamp tells the record from one at the same offset of an earlier topic with this name."""
+        return f"{self.group} {place(message)} {(message.headers or {}).get('kafka_timestamp', '')}"
+
+    def must_store(self, message: Message) -> bool:
+        return bool(self.storing) and partition_of(message) in self.storing
+
+    async def store(self, message: Message) -> None:
+        if await self.consumer._put(message, None):
+            self.ending.add(partition_of(message))
+
+    def end_poll(self) -> None:
+        self.storing -= self.ending
+        self.ending.clear()
+
+
+def partition_of(message: Message) -> str:
+    return place(message).rpartition("@")[0]
+
+
+def shortened(text: str, size: int) -> str:
+    return text.encode()[:size].decode(errors="ignore")

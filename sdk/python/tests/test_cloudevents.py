@@ -1,0 +1,60 @@
+"""The cases that all four packages share, and one record of each mode on its way through the Kafka loop."""
+
+import json
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+from pytest import mark, raises
+from sequential_inbox import Message, cloudevents
+
+from stacks import started
+from support import last_error, ledger
+from topics import Topic
+
+CASES = json.loads((Path(__file__).parents[3] / "tests/conformance/cloudevents.json").read_text(encoding="utf-8"))
+STRUCTURED = {"content-type": "application/cloudevents+json"}
+REQUIRED = '"specversion": "1.0", "source": "/shop", "id": "1", "type": "placed"'
+
+
+def encoded(text: str | None) -> bytes | None:
+    return None if text is None else text.encode()
+
+
+@mark.parametrize("case", CASES, ids=lambda it: it["name"])
+def test_a_shared_case(case: dict[str, Any]) -> None:
+    message = Message(None, "key", encoded(case["payload"]), type="topic", headers=case["headers"])
+    if "error" in case:
+        for call in cloudevents.identify, cloudevents.read:
+            with raises(ValueError) as refusal:
+                call(message)
+            assert case["error"] in str(refusal.value)
+    else:
+        expected = Message(case["id"], "key", message.payload, type=case["attributes"]["type"], headers=case["headers"])
+        assert cloudevents.identify(message) == expected
+        assert cloudevents.read(message) == cloudevents.Event(case["attributes"], encoded(case["data"]))
+
+
+@mark.parametrize("text", ["{%s,}", "{,%s}", "{%s", "{%s}}", '{%s "data": 1}', "{%s, 1: 2}", '{%s, "data": NaN}', '{%s, "data"}'])
+def test_what_is_almost_json_is_refused(text: str) -> None:
+    with raises(ValueError, match="must be a JSON object"):
+        cloudevents.read(Message("m", payload_text=text % REQUIRED, headers=STRUCTURED))
+
+
+def test_both_modes_share_a_topic_and_survive_a_retry() -> None:
+    async def handle(db: Any, message: Message) -> None:
+        assert message.attempts
+        seen.append((message.type, cloudevents.read(message).data))
+        await stack.book(db, message)
+
+    seen: list[object] = []
+    topic, binary = Topic(), {"ce_specversion": "1.0", "ce_source": "/shop", "ce_type": "paid"}
+    topic.send(None, payload=f'{{{REQUIRED}, "data": [1]}}'.encode(), headers=STRUCTURED.items())
+    topic.send(None, headers=(binary | {"ce_id": "1"}).items())
+    topic.send(None, key=b"other", headers=binary.items())
+    topic.send(None, payload=b"[2]", headers=(binary | {"ce_id": "2"}).items())
+    with started("psycopg2", size=2) as stack:
+        consumer = stack.consumer("billing", handle, backoff=timedelta(0))
+        topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2), identify=cloudevents.identify)
+    assert (ledger(), seen) == (["/shop 1", "/shop 2"], [("placed", b"[1]"), ("paid", b"[2]")])
+    assert last_error("state = 'FAILED'") == "ValueError: the CloudEvent lacks the header ce_id"
