@@ -3,7 +3,7 @@
 use std::{error::Error as StdError, iter::successors, time::Duration};
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
-use tokio::time;
+use tokio::time::{self, error::Elapsed};
 
 /// Limits the search through an error's causes, which can form a cycle.
 const MOST_CAUSES: usize = 100;
@@ -208,6 +208,18 @@ pub(crate) struct InTransaction(#[source] pub(crate) Option<HandlerError>);
     "`test_pool` is set, but no test has begun a transaction on the pool's connection. Outside tests, remove that option"
 )]
 pub(crate) struct NoTest;
+
+/// A handler without a `timeout` has reached its limit.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the handler has run for {0:?}, which is the default limit. If it needs longer, set the option `timeout`"
+)]
+pub(crate) struct DefaultLimit(pub(crate) Duration);
+
+/// Returns whether a handler has failed because its time was up.
+pub(crate) fn is_timeout(failure: &HandlerError) -> bool {
+    failure.is::<Elapsed>() || failure.is::<DefaultLimit>()
+}
 
 /// The retries of a transaction after serialization failures and deadlocks: six within about a second.
 pub(crate) struct Conflicts(ExponentialBackoff);

@@ -29,6 +29,7 @@
 
 pub(crate) mod call;
 pub(crate) mod delivery;
+pub(crate) mod handling;
 pub(crate) mod install;
 mod key;
 pub(crate) mod lower;

@@ -34,6 +34,9 @@ pub(crate) fn headers(value: &Json) -> Option<Cow<'static, str>> {
         return None;
     }
     let json = value.to_string();
+    if !json.contains(r"\u0000") {
+        return Some(json.into());
+    }
     // In JSON, `\\u0000` is an escaped backslash and five ordinary characters, and no NUL. Splitting at the escaped
     // backslashes first leaves it alone.
     let parts = json

@@ -145,21 +145,42 @@ mod for_sqlx {
 
 #[cfg(feature = "deadpool")]
 mod for_deadpool {
+    use std::pin::pin;
+
     use deadpool_postgres::Object;
+    use tokio::time::timeout;
     use tokio_postgres::Client;
 
-    use super::{BoxFuture, Connected, Pool};
+    use super::{BoxFuture, Connected, Duration, Pool};
     use crate::{
         deadline::DEADLINE,
         error::Error,
         processing::connection::{Pooled, release_after_probe},
     };
 
+    /// How long a login may take if the pool has no `create_timeout`. sqlx and bb8 have this default themselves.
+    const LOGIN: Duration = Duration::from_secs(30);
+
+    /// Returns whether a caller that still waits must be waiting for a login which nothing limits.
+    fn has_endless_login(pool: &deadpool_postgres::Pool) -> bool {
+        let status = pool.status();
+        pool.timeouts().create.is_none() && status.size < status.max_size
+    }
+
     impl Pool for deadpool_postgres::Pool {
         type Driver = Client;
 
         fn connect(&self) -> BoxFuture<'_, Connected<'static, Client>> {
-            Box::pin(async { Ok(Box::new(self.get().await.map_err(Error::database)?) as _) })
+            Box::pin(async {
+                let mut getting = pin!(self.get());
+                loop {
+                    match timeout(LOGIN, &mut getting).await {
+                        Ok(result) => return Ok(Box::new(result.map_err(Error::database)?) as _),
+                        Err(_) if has_endless_login(self) => return Err(Error::silent()),
+                        Err(_) => {}
+                    }
+                }
+            })
         }
 
         fn has_idle(&self) -> bool {

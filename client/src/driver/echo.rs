@@ -49,6 +49,17 @@ pub(crate) async fn check<D: Driver>(
     echo.expect(D::echo(transaction, echo.after(sql)).await?)
 }
 
+/// Does the same as [`check`], and lets the echo's SELECT also compute these columns, which saves a statement.
+pub(crate) async fn check_with<D: Driver>(
+    transaction: &mut D::Transaction<'_>,
+    sql: &str,
+    columns: &str,
+) -> Result<(), Error> {
+    let echo = Echo::new();
+    let sql = format!("{}, {columns}", echo.after(sql));
+    echo.expect(D::echo(transaction, sql).await?)
+}
+
 /// Sends only an echo, outside the client's transactions. Fails unless its number comes back.
 pub(crate) async fn probe(connection: &mut impl Driver) -> Result<(), Error> {
     let echo = Echo::new();

@@ -1,7 +1,7 @@
 //! The whole transaction of a message with claim and fail: claim, work, check, record a failure, and commit.
 
 use futures_util::future::BoxFuture;
-use tracing::error;
+use tracing::{debug, error};
 
 use super::key::Key;
 use crate::{
@@ -134,6 +134,12 @@ impl Key<'_> {
             let (consumer, id, sqlstate) =
                 (self.consumer_or_type, self.id, sqlstate_in(&**failure));
             error!(consumer, id, sqlstate, "dead letter");
+            debug!(
+                consumer,
+                id,
+                error = describe(failure),
+                "the text of a failure"
+            );
         }
         handled
     }

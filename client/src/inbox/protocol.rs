@@ -2,8 +2,6 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use serde::Deserialize;
-
 use super::{
     call::{Call, Recorded, Retries, interval, read_json, read_stored, text},
     delivery::{BATCH_LIMIT, Delivery},
@@ -16,7 +14,7 @@ use crate::{
 };
 
 /// Returns the argument list of an SQL call, for the parameters that [`Delivery::scalars`] returns.
-fn arguments(delivery: &Delivery<'_, '_>) -> &'static str {
+pub(super) fn arguments(delivery: &Delivery<'_, '_>) -> &'static str {
     if delivery.is_stored {
         r#"$1, $2, $3, type => $5, "position" => $6::bigint"#
     } else {
@@ -25,27 +23,6 @@ fn arguments(delivery: &Delivery<'_, '_>) -> &'static str {
         r#"$1, $2, $3, $4, type => $5, "position" => $6::bigint,
             message_key => $7, headers => $8::jsonb, payload_text => NULL"#
     }
-}
-
-/// Returns an SQL expression and its parameters. The expression calls `inbox_take` for one message, or
-/// `inbox_take_batch` for several. Its value is a JSON array with a result for each message.
-fn take_each<'a>(consumer: &'a str, batch: &[&Delivery<'a, '_>]) -> (String, Vec<Value<'a>>) {
-    if let [one] = batch {
-        let sql = format!(
-            "pg_catalog.json_build_array(@.inbox_take({}))",
-            arguments(one)
-        );
-        return (sql, one.scalars(consumer));
-    }
-    // The content can be left out only if the inbox has all the messages. In a mixed batch, the stored ones get NULL as
-    // their payload, which never replaces a stored payload.
-    let arguments = if batch.iter().all(|it| it.is_stored) {
-        "$1, $2, $3, types => $5, positions => $6::bigint[]"
-    } else {
-        "$1, $2, $3, $4, $5, $6::bigint[], $7, $8::jsonb[]"
-    };
-    let sql = format!("pg_catalog.to_json(@.inbox_take_batch({arguments}))");
-    (sql, Delivery::arrays(batch, consumer))
 }
 
 /// Returns `true` if you must process the message in this transaction, and then run [`done`].
@@ -59,49 +36,6 @@ pub fn take<'a>(consumer: &'a str, message: &'a Message<'_>) -> Call<'a, bool> {
     let delivery = Delivery::to(consumer, message);
     let sql = format!("SELECT @.inbox_take({})::text", arguments(&delivery));
     Call::new(sql, delivery.scalars(consumer), read_json)
-}
-
-/// Takes the messages. Returns for each one whether its handler must run now, and also the role and the `search_path`
-/// with which the call has run.
-pub(crate) fn take_all<'a>(
-    consumer: &'a str,
-    batch: &[&Delivery<'a, '_>],
-) -> Call<'a, (Vec<bool>, Taker)> {
-    let (taken, values) = take_each(consumer, batch);
-    let answer = format!(
-        "pg_catalog.json_build_array({taken}, ARRAY[
-             pg_catalog.quote_literal(pg_catalog.current_setting('role')),
-             pg_catalog.quote_literal(pg_catalog.current_setting('search_path'))])"
-    );
-    Call::scalar(&answer, values)
-}
-
-/// The role and the `search_path` with which `inbox_take` has run, as SQL literals.
-#[derive(Deserialize)]
-pub(crate) struct Taker(String, String);
-
-impl Taker {
-    /// Returns statements that run [`done`] with this role and `search_path`, because the handler may have switched to
-    /// ones that cannot reach the inbox. The statements then restore the handler's values, which its deferred triggers
-    /// need at COMMIT.
-    ///
-    /// It would be simpler to call `inbox_done` right after `inbox_take`, but then nothing would stop a handler from
-    /// committing the transaction halfway.
-    pub(crate) fn done(&self, schema: &str) -> String {
-        let (Self(role, search_path), done) = (self, done().in_schema(schema).sql());
-        let copy = |to, from| {
-            format!("pg_catalog.set_config('{to}', pg_catalog.current_setting('{from}'), true)")
-        };
-        format!(
-            "SELECT {}, {}, pg_catalog.set_config('role', {role}, true),
-                 pg_catalog.set_config('search_path', {search_path}, true);
-             {done}, {}, {}",
-            copy("inbox_handler.role", "role"),
-            copy("inbox_handler.search_path", "search_path"),
-            copy("role", "inbox_handler.role"),
-            copy("search_path", "inbox_handler.search_path"),
-        )
-    }
 }
 
 /// Allows the transaction of [`take`] to commit. Run it last: it fails in an aborted transaction,

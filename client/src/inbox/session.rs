@@ -2,34 +2,22 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
 use tracing::warn;
 
 use super::call::{Call, number, read_json, text};
 use crate::{
     deadline::{DEADLINE, within},
-    driver::{Driver, Executor, Value},
+    driver::{Driver, Value},
     error::Error,
 };
 
-/// An SQL expression that returns a [`Session`] as JSON. To tell two inboxes in one database apart, it uses the oid of
-/// the type `sequence_type`.
-const SESSION: &str = "pg_catalog.convert_to(pg_catalog.json_build_array(
-    pg_catalog.concat_ws(' ', pg_catalog.inet_server_addr(), pg_catalog.current_setting('port'),
-        pg_catalog.current_database(), pg_catalog.pg_typeof(NULL::@.sequence_type)::oid),
-    pg_catalog.pg_backend_pid(), pg_catalog.pg_current_xact_id_if_assigned()::text)::text, 'UTF8')";
-
 /// The server's side of a transaction.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Session {
-    /// The server, the database and the schema. One consumer may get connections to several inboxes,
-    /// in which the same id means different messages (W21).
-    pub(crate) inbox: String,
     pid: i32,
     /// The id of the transaction, if it has written.
     transaction: Option<String>,
     /// Whether its COMMIT has been sent.
-    #[serde(skip)]
     pub(crate) is_committing: bool,
 }
 
@@ -42,6 +30,14 @@ pub(crate) fn is_failed_assertion(error: &Error) -> bool {
 }
 
 impl Session {
+    pub(super) fn new(pid: i32, transaction: Option<String>) -> Self {
+        Self {
+            pid,
+            transaction,
+            is_committing: false,
+        }
+    }
+
     pub(crate) fn has_written(&self) -> bool {
         self.transaction.is_some()
     }
@@ -58,23 +54,6 @@ impl Session {
     fn transaction(&self) -> Value<'_> {
         Value::Text(self.transaction.as_deref().map(Into::into))
     }
-}
-
-/// Applies the settings, runs a call that takes messages, and fills `session`, all in one round trip.
-pub(crate) async fn run_and_note<'t, T>(
-    call: Call<'t, T>,
-    settings: &[Setting],
-    executor: impl Executor<'t>,
-    session: &mut Session,
-) -> Result<T, Error> {
-    let call = call
-        .preceded_by(settings)
-        .followed_by(settings, Some(SESSION));
-    let mut rows = executor.query(call.sql(), call.values).await?;
-    for json in rows.iter_mut().filter_map(|it| it.bytes.pop().flatten()) {
-        *session = serde_json::from_slice(&json)?;
-    }
-    (call.read)(rows)
 }
 
 /// Fails if the transaction of the take has been aborted or ended.
@@ -170,36 +149,46 @@ impl Setting {
         Self::CallLockTimeout(lease.saturating_add(DEADLINE / 2))
     }
 
+    pub(super) fn ends_with_call(&self) -> bool {
+        matches!(self, Self::CallLockTimeout(_))
+    }
+
+    /// Returns the expressions that apply these settings, separated by commas.
+    pub(super) fn list(settings: &[Self]) -> String {
+        Vec::from_iter(settings.iter().map(|it| it.sql())).join(", ")
+    }
+
     fn sql(self) -> String {
-        let set = |name, value: String| format!("pg_catalog.set_config('{name}', {value}, true)");
-        let get = |name| format!("pg_catalog.current_setting('{name}')");
-        let shorten = |name, limit: Duration| {
-            let own = get(name);
-            let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).max(1);
-            let is_shorter = format!("{own}::interval BETWEEN '1 ms' AND '{limit} ms'");
-            set(
-                name,
-                format!("CASE WHEN {is_shorter} THEN {own} ELSE '{limit}' END"),
-            )
-        };
-        let keep = || set("inbox_handler.lock_timeout", get("lock_timeout")) + ", ";
+        const SAVE: &str = "pg_catalog.set_config('inbox_handler.lock_timeout', pg_catalog.current_setting('lock_timeout'), true)";
         match self {
             Self::LockTimeout(limit) => {
-                keep() + &set("lock_timeout", format!("'{}'", limit.as_millis()))
+                let limit = limit.as_millis();
+                format!("{SAVE}, pg_catalog.set_config('lock_timeout', '{limit}', true)")
             }
-            Self::CallLockTimeout(limit) => keep() + &shorten("lock_timeout", limit),
+            Self::CallLockTimeout(limit) => format!("{SAVE}, {}", shorten("lock_timeout", limit)),
             Self::IdleTimeout(limit) => shorten("idle_in_transaction_session_timeout", limit),
             Self::StatementTimeout(limit) => shorten("statement_timeout", limit),
-            Self::LocalCommit => set("synchronous_commit", "'local'".to_owned()),
+            Self::LocalCommit => {
+                "pg_catalog.set_config('synchronous_commit', 'local', true)".to_owned()
+            }
         }
     }
+}
+
+/// Returns an expression that sets a timeout, unless the session has a shorter one. A timeout of 0 means none.
+fn shorten(name: &str, limit: Duration) -> String {
+    let limit = i32::try_from(limit.as_millis()).unwrap_or(i32::MAX).max(1);
+    format!(
+        "CASE WHEN NULLIF(pg_catalog.current_setting('{name}'), '0')::interval <= '{limit} ms' THEN 'kept'
+             ELSE pg_catalog.set_config('{name}', '{limit}', true) END"
+    )
 }
 
 // With tokio-postgres, the server plans a statement at each call, so these methods add as few subqueries as they can.
 impl<T> Call<'_, T> {
     /// Applies settings without a round trip.
     pub(crate) fn with_settings(self, settings: &[Setting]) -> Self {
-        self.preceded_by(settings).followed_by(settings, None)
+        self.preceded_by(settings).followed_by(settings)
     }
 
     /// Makes the statement apply the settings before it runs the call. The WHERE clause or the lateral reference forces
@@ -208,7 +197,7 @@ impl<T> Call<'_, T> {
         if settings.is_empty() {
             return self;
         }
-        let settings = Vec::from_iter(settings.iter().map(|it| it.sql())).join(", ");
+        let settings = Setting::list(settings);
         let call = &self.sql;
         let sql = if self.is_scalar {
             format!("{call} WHERE pg_catalog.concat({settings}) <> ''")
@@ -221,20 +210,14 @@ impl<T> Call<'_, T> {
         self.wrapped_in(sql)
     }
 
-    /// Makes the statement do two things after the call: undo a `CallLockTimeout`, if `settings` has one, and compute
-    /// `column` as a further result.
-    fn followed_by(self, settings: &[Setting], column: Option<&str>) -> Self {
-        let must_restore = settings
-            .iter()
-            .any(|it| matches!(it, Setting::CallLockTimeout(_)));
-        if !must_restore && column.is_none() {
+    /// Makes the statement undo a `CallLockTimeout` after the call, if `settings` has one.
+    fn followed_by(self, settings: &[Setting]) -> Self {
+        if !settings.iter().any(Setting::ends_with_call) {
             return self;
         }
-        let column = column.map(|it| format!(", {it}")).unwrap_or_default();
-        let mut sql = format!("SELECT q.*{column} FROM ({} OFFSET 0) AS q", self.sql);
-        if must_restore {
-            sql = format!("{sql} WHERE {RESTORE_LOCK_TIMEOUT} <> ''");
-        }
+        let call = &self.sql;
+        let sql =
+            format!("SELECT q.* FROM ({call} OFFSET 0) AS q WHERE {RESTORE_LOCK_TIMEOUT} <> ''");
         self.wrapped_in(sql)
     }
 

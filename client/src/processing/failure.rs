@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::error::Elapsed;
-
 use super::{outcome::Outcome, policy::Policy, shared::Shared, transaction::store};
 use crate::{
     driver::Driver,
-    error::{Error, HandlerError, with_causes},
+    error::{Error, HandlerError, is_timeout, with_causes},
     inbox::{
         call::{Recorded, Retries},
         delivery::Delivery,
@@ -187,10 +185,6 @@ pub(crate) fn is_for_caller(error: &Error, delivery: &Delivery<'_, '_>) -> bool 
 
 /// Returns the text of a handler's error.
 fn describe(error: &HandlerError) -> String {
-    let label = if error.is::<Elapsed>() {
-        "timeout: "
-    } else {
-        ""
-    };
+    let label = if is_timeout(error) { "timeout: " } else { "" };
     format!("{label}{}", with_causes(error))
 }

@@ -8,7 +8,10 @@ use tracing::warn;
 
 use super::{policy::Policy, running::StartTimes, shared::Shared, transaction::Transaction};
 use crate::{
-    deadline::timeout, driver::Driver, error::HandlerError, inbox::delivery::Delivery,
+    deadline::timeout,
+    driver::Driver,
+    error::{DefaultLimit, HandlerError},
+    inbox::delivery::Delivery,
     message::Message,
 };
 
@@ -40,29 +43,19 @@ impl<'m, D: Driver> Invoker<'_, 'm, D> {
         let _start_time = self.start_times.map(StartTimes::add);
         let messages = Vec::from_iter(taken.iter().map(|it| it.message));
         let handler = async { self.function.call(&mut transaction.inner, &messages).await };
-        supervise(
-            policy,
-            &transaction.shared,
-            &transaction.session.inbox,
-            taken,
-            handler,
-        )
-        .await
+        supervise(policy, &transaction.shared, taken, handler).await
     }
 }
 
 /// Runs a handler for these messages. It fails without starting the handler if an earlier one is still running for one
-/// of them (W21). A panic and the `timeout` become errors. If the handler outlives the `lease`, that is logged.
+/// of them (W21). A panic and the time limit become errors. If the handler outlives the `lease`, that is logged.
 async fn supervise(
     policy: &Policy,
     shared: &Shared,
-    inbox: &str,
     messages: &[&Delivery<'_, '_>],
     handler: impl Future<Output = Result<(), HandlerError>>,
 ) -> Result<(), HandlerError> {
-    let keys = messages
-        .iter()
-        .map(|it| (inbox.to_owned(), it.key(&policy.name)));
+    let keys = messages.iter().map(|it| it.key(&policy.name));
     let _started = shared.running.start(keys.collect(), policy.is_bulk)?;
     let handler = AssertUnwindSafe(handler)
         .catch_unwind()
@@ -78,7 +71,12 @@ async fn supervise(
     };
     match policy.timeout {
         Some(limit) => timeout(limit, watched).await?,
-        None => watched.await,
+        None => {
+            let limit = policy.default_limit();
+            timeout(limit, watched)
+                .await
+                .map_err(|_| DefaultLimit(limit))?
+        }
     }
 }
 
@@ -87,3 +85,6 @@ pub(crate) fn text_of_panic(panic: &(dyn Any + Send)) -> String {
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     format!("panic: {}", text.unwrap_or("unknown reason"))
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use tokio::time::error::Elapsed;
 use tracing::warn;
 
 use super::{
@@ -13,7 +12,11 @@ use super::{
     policy::Policy,
     shared::Shared,
 };
-use crate::{error::Error, name::Name, verdict::Verdict};
+use crate::{
+    error::{Error, is_timeout},
+    name::Name,
+    verdict::Verdict,
+};
 
 /// A failed list becomes this many parts, so three splits find one message in 500.
 const PARTS: usize = 8;
@@ -79,7 +82,7 @@ fn named_place(list: &[Job<'_>], error: &Error) -> Option<usize> {
 
 fn reason_of(error: &Error) -> &str {
     match error {
-        Error::Handler { source, .. } if source.is::<Elapsed>() => "the timeout",
+        Error::Handler { source, .. } if is_timeout(source) => "the timeout",
         _ => error.sqlstate().unwrap_or("an error"),
     }
 }

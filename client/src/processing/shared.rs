@@ -8,6 +8,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
+    list_length::ListLength,
     patience::{Commits, Patience},
     permits::Permits,
     running::{Running, StartTimes},
@@ -21,6 +22,10 @@ pub(crate) struct Shared {
     /// The reasons for which the client has already warned that a list has failed without a bad message.
     pub(crate) logged_reasons: Mutex<HashSet<String>>,
     pub(crate) has_warned_of_test_pool: AtomicBool,
+    /// Whether a handler has left a role that may not call `inbox_done`. The client then no longer tries that call
+    /// with the handler's role, because the server logs each refusal.
+    pub(crate) has_refused_role: AtomicBool,
+    pub(crate) list_length: ListLength,
     /// The deadline of polls.
     pub(crate) polls: Patience,
     /// The deadline of the calls that can wait for a handler's locks, such as a take.

@@ -1,10 +1,11 @@
 //! The log of failures, a span for each attempt, and with the feature `opentelemetry` metrics and trace
-//! contexts. None of them has a message's content or an error's text, which can quote it (W12).
+//! contexts. None of them has a message's content. An error's text can quote it, so only the debug level of the
+//! log has that text (W12).
 
 use futures_util::future::Either;
 use tracing::{
-    Dispatch, Instrument, Span, error, field::Empty, info, info_span, instrument::WithSubscriber,
-    subscriber::NoSubscriber, warn,
+    Dispatch, Instrument, Span, debug, error, field::Empty, info, info_span,
+    instrument::WithSubscriber, subscriber::NoSubscriber, warn,
 };
 
 use super::{
@@ -43,6 +44,23 @@ pub(crate) fn log_failure(
         (Ok(_), Kind::Postponed(_)) => info!(consumer, message_type, id, "postponed"),
         (Ok(outcome), _) => warn!(consumer, message_type, id, sqlstate, %outcome, "failed"),
     }
+    debug!(
+        consumer,
+        message_type,
+        id,
+        error = failure.text,
+        "the text of a failure"
+    );
+}
+
+/// Logs why a transaction was rolled back whose messages run again at once, so that no failure is recorded.
+pub(super) fn log_rollback(policy: &Policy, count: usize, error: &Error) {
+    debug!(
+        consumer = policy.name,
+        count,
+        error = error.to_string(),
+        "rolled back, and will run again"
+    );
 }
 
 /// Lets a future keep the current span and its subscriber in another task.

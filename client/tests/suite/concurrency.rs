@@ -92,15 +92,15 @@ async fn messages_without_ids_do_not_join_their_contexts() {
     let message = |id| Message::new("stream", id, b"");
     let messages = [
         message("slow").context("a"),
+        message("other").context("b"),
         message("").context("a"),
         message("").context("b"),
         message(""),
-        message("other").context("b"),
     ];
     let (processed, dead) = (Outcome::Processed, Outcome::DeadLetter);
     assert_eq!(
         consumer.process_batch(&messages).await.unwrap(),
-        [processed, dead, dead, dead, processed]
+        [processed, processed, dead, dead, dead]
     );
 }
 

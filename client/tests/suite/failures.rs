@@ -8,7 +8,7 @@ use sequential_inbox_client::{
     consumer::{Isolation, Outcome},
 };
 use serde_json::json;
-use sqlx::PgConnection;
+use sqlx::{Connection, PgConnection};
 use tokio_postgres::Transaction;
 
 use crate::{
@@ -221,4 +221,36 @@ async fn a_message_that_is_deleted_after_the_poll_is_sent_whole() {
     assert_eq!(billing.process(&polled).await.unwrap(), Outcome::Retry);
     let whole = "sequenced_message WHERE attempts = 1 AND payload = 'SELECT 1 / 0'";
     assert_eq!(database.count(whole), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handler_that_asks_for_serializable_gets_it_or_an_error() {
+    async fn nested(db: &mut PgConnection, _: &Message<'_>, (): ()) -> sqlx::Result<()> {
+        db.begin_with("BEGIN ISOLATION LEVEL SERIALIZABLE")
+            .await?
+            .commit()
+            .await
+    }
+    let database = Inbox::new();
+    let with_sqlx = inbox(sqlx_pool(&database)).consumer("nested", nested, ());
+    let outcome = with_sqlx.process(&message("")).await;
+    assert_eq!(outcome.unwrap(), Outcome::DeadLetter);
+    assert_eq!(
+        database.count("inbox_dead_letters WHERE last_error ~ 'begin_with'"),
+        1
+    );
+
+    let weak = inbox(database.pool(1)).consumer("weak", run_payload, ());
+    let strict = inbox(database.pool(1)).consumer("strict", run_payload, ());
+    let strict = strict.isolation(Isolation::Serializable);
+    for start in ["BEGIN", "SET TRANSACTION"] {
+        let sql = format!("{start} ISOLATION LEVEL SERIALIZABLE");
+        let message = Message::new("placed", start, sql.as_bytes());
+        assert_eq!(weak.process(&message).await.unwrap(), Outcome::Retry);
+        assert_eq!(strict.process(&message).await.unwrap(), Outcome::Processed);
+    }
+    assert_eq!(
+        database.count("inbox_messages WHERE last_error ~ 'ISOLATION LEVEL'"),
+        2
+    );
 }

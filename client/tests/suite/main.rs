@@ -29,5 +29,6 @@ mod slow {
     mod copy;
     mod interruptions;
     mod log;
+    mod login;
     mod outdated;
 }

@@ -34,6 +34,8 @@ pub struct Traffic {
     pub requests: usize,
     /// How often a client has spoken after the server. The start of the first login does not count.
     pub round_trips: usize,
+    /// The statements that have succeeded.
+    pub statements: usize,
     pub sent_bytes: usize,
     pub rollbacks: usize,
 }
@@ -175,6 +177,7 @@ async fn relay_answers(
     mut to: WriteHalf<'_>,
     state: &Mutex<State>,
 ) -> io::Result<()> {
+    const COMMAND_COMPLETE: u8 = b'C';
     const READY_FOR_QUERY: u8 = b'Z';
     let (mut from, mut is_rollback) = (BufReader::new(from), false);
     loop {
@@ -184,6 +187,7 @@ async fn relay_answers(
         let (hold, delay) = {
             let state = &mut *state.lock().unwrap();
             state.has_answered = true;
+            state.traffic.statements += usize::from(kind == COMMAND_COMPLETE);
             state.traffic.requests += usize::from(kind == READY_FOR_QUERY && !is_rollback);
             state.traffic.rollbacks += usize::from(kind == READY_FOR_QUERY && is_rollback);
             let now = [

@@ -94,7 +94,7 @@ async fn the_content_of_a_stored_message_is_not_sent_back() {
 }
 
 /// Returns the round trips of a message after the first one, with and without a timeout. It waits until the pool
-/// has its only connection back.
+/// has its only connection back. It also checks the statements, and that the payload is sent once, as it is.
 async fn trips_of<P: consumer::Pool>(
     consumer: Consumer<P>,
     proxy: &Proxy<'_>,
@@ -104,16 +104,23 @@ async fn trips_of<P: consumer::Pool>(
         consumer.clone().timeout(Duration::from_secs(600)),
         Vec::new(),
     );
-    for (consumer, message) in [&consumer, &consumer, &hasty, &hasty]
+    for (consumer, mut message) in [&consumer, &consumer, &hasty, &hasty]
         .into_iter()
         .zip(stream(4, 4))
     {
+        message.payload = vec![0; 100_000].into();
         assert_eq!(
             consumer.process(&message).await.unwrap(),
             Outcome::Processed
         );
         wait().await;
-        counts.push(proxy.traffic().round_trips);
+        let traffic = proxy.traffic();
+        assert_eq!(
+            traffic.statements, 6,
+            "BEGIN, the take, the handler, SAVEPOINT, inbox_done, COMMIT"
+        );
+        assert!(traffic.sent_bytes < 102_000, "{} bytes", traffic.sent_bytes);
+        counts.push(traffic.round_trips);
     }
     [counts[1], counts[3]]
 }

@@ -6,6 +6,7 @@ use tokio_postgres::Transaction;
 
 use crate::{
     consumer::{inbox, run_payload, sqlx_pool},
+    proxy::Proxy,
     setting::Inbox,
 };
 
@@ -73,4 +74,24 @@ async fn g4_such_a_handler_still_fails_if_it_aborts_or_ends_its_transaction() {
         assert_eq!(outcome.unwrap(), expected, "{fault}");
     }
     assert_eq!(database.count("app.invoice"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_first_message_of_such_a_handler_needs_a_further_request() {
+    let database = Inbox::new();
+    let (sql, proxy) = (tenant(&database), Proxy::start(&database).await);
+    let pool = proxy.deadpool();
+    drop(pool.get().await.unwrap());
+    proxy.traffic();
+    let billing = inbox(pool).consumer("billing", run_payload, ());
+    for (id, requests) in [("first", 6), ("second", 5)] {
+        let outcome = billing
+            .process(&Message::new("placed", id, sql.as_bytes()))
+            .await;
+        assert_eq!(
+            (outcome.unwrap(), proxy.traffic().requests),
+            (Outcome::Processed, requests)
+        );
+    }
+    assert_eq!(database.count("app.audit WHERE who ^@ 'tenant'"), 2);
 }

@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     batch_comparison,
+    batches::BATCHES,
     complete::now,
     concurrency::{CONCURRENCY, begin_call, expect_outcomes},
     driver::{Example, Trait},
@@ -238,6 +239,26 @@ pub fn a_failed_list_is_split_in_order(example: Example, edition: Edition) {
     workers_pass_lists(run);
     a_worker_finishes_its_search(run);
     run.expect_nothing_left();
+}
+
+/// The driver's `batch_size` is 50, so it forgets a failure after 150 messages.
+pub fn lists_are_shorter_while_messages_fail(example: Example, edition: Edition) {
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, BATCHES]);
+    let bad = first("bad");
+    run.plan(&bad, "raise", 1);
+    run.expect_outcome("deliver", &bad, "retry");
+    let rounds: [(&str, i64, &[usize]); 3] = [
+        ("short", 40, &[32, 8]),
+        ("growing", 110, &[32, 32, 34, 12]),
+        ("full", 50, &[50]),
+    ];
+    for (name, count, lists) in rounds {
+        let messages = interleaved(name, 2, count);
+        run.deliver_batch(&messages);
+        expect_lists(run, name, lists);
+        expect_in_turn(run, &messages);
+    }
+    run.expect(CONSUMER, &[bad]);
 }
 
 /// The call of the whole list is still running when its parts start, unless the client can end it.

@@ -198,6 +198,7 @@ const CASES: &[Case] = cases! {
     43: Own(bulk::lists_run_at_once_and_survive_a_deadlock) if Bulk && Concurrency;
     43: Own(bulk::lists_leave_what_single_messages_leave) if Bulk;
     44: Own(bulk::workers_collect_a_trickle) if Bulk;
+    45: Own(bulk::lists_are_shorter_while_messages_fail) if Bulk;
     44: Quick(bulk::a_busy_context_catches_up) if Bulk;
 };
 

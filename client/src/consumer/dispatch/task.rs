@@ -137,7 +137,13 @@ impl<P: Pool> Dispatcher<P> {
             share.began_alone = state.running.is_empty();
             let running = Running::since(state.taken_at);
             state.running.insert(share.take, running);
-            let length = next_length(&self.consumer.policy, &self.consumer.size, &share.jobs);
+            let consumer = &self.consumer;
+            let length = next_length(
+                &consumer.policy,
+                &consumer.shared,
+                &consumer.size,
+                &share.jobs,
+            );
             state.keep(share, length);
             state.coming = state.coming.saturating_sub(1).min(self.shares_due(state));
             true

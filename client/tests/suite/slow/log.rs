@@ -7,14 +7,17 @@ use std::{
 };
 
 use inbox_test_support::wait_for;
-use sequential_inbox_client::{Message, consumer::Outcome::Processed};
+use sequential_inbox_client::{
+    Message,
+    consumer::Outcome::{Processed, Retry},
+};
 use sqlx::PgConnection;
 use tokio::task::spawn_blocking;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::{
     consumer::{inbox, sqlx_pool, write},
-    setting::Inbox,
+    setting::{Inbox, stream},
     spoiled::pool_of_one,
 };
 
@@ -89,4 +92,36 @@ async fn a_handler_of_process_that_outlives_the_lease_is_logged() {
         .lease(Duration::from_millis(50));
     let outcome = consumer.process(&Message::new("event", "a", b"")).await;
     assert_eq!(outcome.unwrap(), Processed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_debug_level_has_the_text_of_an_error() {
+    async fn one(_: &mut PgConnection, _: &Message<'_>, (): ()) -> anyhow::Result<()> {
+        Err(anyhow::anyhow!("card 4111").context("not booked"))
+    }
+    async fn all(db: &mut PgConnection, list: &[Message<'_>], (): ()) -> anyhow::Result<()> {
+        one(db, &list[0], ()).await
+    }
+    let (database, log, messages) = (Inbox::with_stream(), Log::start(), stream(8, 8));
+    let batches = inbox(sqlx_pool(&database))
+        .consumer("stream", one, ())
+        .batch_size(4);
+    let lists = inbox(sqlx_pool(&database)).bulk_consumer("stream", all, ());
+    assert_eq!(
+        batches.process_batch(&messages[..4]).await.unwrap(),
+        [Retry; 4]
+    );
+    assert_eq!(
+        lists.process_batch(&messages[4..]).await.unwrap(),
+        [Retry; 4]
+    );
+
+    let text = log.text();
+    let lines = Vec::from_iter(text.lines().filter(|it| it.contains("card 4111")));
+    let count = |part| lines.iter().filter(|it| it.contains(part)).count();
+    assert_eq!([count("the text of a failure"), count("count=4")], [8, 2]);
+    assert_eq!(
+        [count(" DEBUG "), count("not booked: card 4111")],
+        [lines.len(); 2]
+    );
 }
