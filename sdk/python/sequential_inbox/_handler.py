@@ -120,7 +120,7 @@ def fresh(message: Message) -> Message:
     `payload_text` also gets its `payload`, as if it had been stored, because it would otherwise look like a tombstone.
     """
     if message.payload is None and isinstance(message.payload_text, str):
-        message = replace(message, payload=utf8(message.payload_text))
+        message = replace(message, payload=utf8(message.payload_text), _original=None)
     if (headers := message.headers) is not None:
         is_flat = type(headers) is dict and FLAT.issuperset(map(type, headers.values()))
         object.__setattr__(message := copy(message), "headers", headers.copy() if is_flat else deepcopy(headers))

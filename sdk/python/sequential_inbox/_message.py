@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Literal
 LONGEST = timedelta(days=360_000)  # the inbox's limit of 1,000 years, as PostgreSQL compares intervals
 BYTES = bytes, bytearray, memoryview
 
+Payloads = tuple[bytes | None, str | None]
 Outcome = Literal["processed", "not_taken", "retry", "postponed", "dead_letter"]
 
 
@@ -33,9 +34,9 @@ class Message:
     alone: bool = False
     message_id: int | None = None
     _: KW_ONLY
-    # The payload and its text, if the message has both. dataclasses.replace() passes this on to a copy, which can thus
-    # tell that only one of the two is new, and drop the other.
-    _original: InitVar[tuple[bytes, str] | None] = None
+    # The payload and its text. dataclasses.replace() passes this on to a copy, which can thus tell that only one of the two
+    # is new, and drop the other.
+    _original: InitVar[Payloads | None] = None
 
     if TYPE_CHECKING:  # the constructor accepts more types than a handler sees
 
@@ -54,9 +55,10 @@ class Message:
             message_id: int | None = None,
         ) -> None: ...
 
-    def __post_init__(self, original: tuple[bytes, str] | None) -> None:
-        if self.payload_text is not None:
-            self._reconcile_payloads(original)
+    def __post_init__(self, original: Payloads | None) -> None:
+        if original and self.payload_text is not None and (self.payload is original[0]) != (self.payload_text is original[1]):
+            object.__setattr__(self, "payload" if self.payload is original[0] else "payload_text", None)
+        object.__setattr__(self, "_original", (self.payload, self.payload_text))
         for name in "id", "context", "type":
             if isinstance(value := getattr(self, name), BYTES):
                 object.__setattr__(self, name, decoded(value))
@@ -64,12 +66,6 @@ class Message:
         is_ready = isinstance(headers, dict) and not any(isinstance(it, BYTES) for it in headers.values())
         if not is_ready and isinstance(headers, Mapping):
             object.__setattr__(self, "headers", {name: decoded(it) for name, it in headers.items()})
-
-    def _reconcile_payloads(self, original: tuple[bytes, str] | None) -> None:
-        if original and (self.payload is original[0]) != (self.payload_text is original[1]):
-            object.__setattr__(self, "payload" if self.payload is original[0] else "payload_text", None)
-        elif self.payload is not None:
-            object.__setattr__(self, "_original", (self.payload, self.payload_text))
 
 
 def decoded(value: object) -> object:
