@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -146,3 +148,20 @@ def test_a_login_that_gets_no_answer_is_given_up(name: str) -> None:
         raises(Exception, match="timeout expired"),
     ):
         stack.consumer("plain", stack.book).poll(1)
+
+
+def test_with_gevent_the_workers_go_on_without_a_greenlet_that_hangs() -> None:
+    program = """if True:
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import psycopg_pool, threading
+        from sequential_inbox import Consumer, Message, _cancellation
+        _cancellation.DEFAULT_LEASES, _cancellation.DEFAULT_SECONDS, _cancellation.SHORTEST_ERRAND_SECONDS = 0, 1, 0
+        def handle(db, message):
+            stop.set() if message.id == "next" else threading.Event().wait()
+        consumer, stop = Consumer(psycopg_pool.ConnectionPool(open=True), "plain", handle), threading.Event()
+        consumer.put(Message("hangs"))
+        consumer.put(Message("next"))
+        consumer.work(1, stop)"""
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=PATIENCE)
+    assert "the default limit" in last_error("idempotence_id = 'hangs'")
