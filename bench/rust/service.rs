@@ -42,7 +42,7 @@ fn config() -> anyhow::Result<ClientConfig> {
 /// Runs the guide's call. The backoff is short, so that a sample includes the retries.
 async fn serve(
     orders: Consumer<PgPool>,
-    identify: impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+    identify: impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone,
 ) -> anyhow::Result<()> {
     let orders = orders
         .timeout(Duration::from_secs(20))

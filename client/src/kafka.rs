@@ -15,25 +15,29 @@ use std::{
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     thread,
-    time::Duration,
 };
 
 use futures_util::future::{join, join3, select};
 pub use rdkafka::ClientConfig;
 use rdkafka::{
     consumer::{Consumer as _, ConsumerContext, DefaultConsumerContext},
-    error::{KafkaError, KafkaResult},
-    message::BorrowedMessage,
+    error::KafkaError,
 };
 use tokio::{sync::oneshot, time};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{advice::advice_for, context::Client, group::Group, poll::next_poll, watch::Watch};
+use self::{
+    context::Client,
+    group::Group,
+    reader::{Ending, Reader, warn_of_repeat},
+    suspects::Suspects,
+    watch::Watch,
+};
 use crate::{
     consumer::{
         Consumer, Isolation, Pool,
-        dispatch::{Dispatcher, PAUSE, TICK},
+        dispatch::{Dispatcher, TICK},
     },
     deadline::DEADLINE,
     error::HandlerError,
@@ -46,9 +50,14 @@ mod context;
 mod group;
 mod lookup;
 mod poll;
+mod reader;
 mod record;
 mod settings;
+mod suspects;
 mod watch;
+
+/// The loop asks librdkafka for its positions once in so many ticks, because that waits for one of its threads.
+const TICKS_PER_POSITIONS: usize = 10;
 
 /// Why [`Kafka::run`] has ended before its shutdown.
 #[derive(Debug, thiserror::Error)]
@@ -70,25 +79,50 @@ pub enum Error {
     /// The [workers](Consumer::work) have stopped.
     #[error(transparent)]
     Workers(#[from] crate::Error),
+
+    /// A record has a key, which is its context, but the consumer has no sequence. The record is left to Kafka.
+    #[error(
+        "a record has a key, but {consumer:?} has no sequence (SQLSTATE 42704): declare the sequence with \
+         inbox_declare_sequence, or remove the context in identify"
+    )]
+    #[non_exhaustive]
+    Undeclared {
+        /// The consumer's name.
+        consumer: String,
+    },
+
+    /// The function of [`identify`](Kafka::identify) has changed a field that it must not change. The record is left to
+    /// Kafka.
+    #[error(
+        "identify has changed the {field} of the record {record}, but it can change only id, context, message_type \
+         and position"
+    )]
+    #[non_exhaustive]
+    Changed {
+        /// The field of the message.
+        field: &'static str,
+        /// The record, as `topic-partition@offset`.
+        record: String,
+    },
+}
+
+impl Error {
+    fn undeclared(policy: &Policy) -> Self {
+        let consumer = policy.name.clone();
+        Self::Undeclared { consumer }
+    }
 }
 
 /// Reads topics, passes their records to a consumer, and runs its workers.
 ///
 /// A message's id is the record's last header `id`, its context is the Kafka key, and its type is the topic's name. The
-/// added header `kafka_record` has its topic, partition and offset. A record without an id becomes a dead letter.
+/// added header `kafka_record` has its topic, partition and offset, and `kafka_timestamp` its timestamp. A record
+/// without an id becomes a dead letter.
 pub struct Kafka<I = fn(&mut Message<'_>) -> Ready<Result<(), HandlerError>>> {
     config: ClientConfig,
     topics: Vec<String>,
     identify: I,
     finish_on_stop: bool,
-}
-
-/// The two steps in which a call ends. Without `finish_on_stop`, they are one.
-struct Ending {
-    /// The loop reads no more, the workers stop, and the `shutdown_timeout` runs.
-    stop: CancellationToken,
-    /// The loop also starts and repeats nothing.
-    halt: CancellationToken,
 }
 
 impl Kafka {
@@ -105,9 +139,9 @@ impl Kafka {
     }
 }
 
-impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
+impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> {
     /// Sets a function that can change the id, context, type and position of each message. For a plain consumer, it
-    /// must drop the context. Changes to other fields are ignored.
+    /// must drop the context. A change to the payload, the key or the headers ends the loop with an error.
     ///
     /// ```no_run
     /// # use sequential_inbox_client::kafka::{ClientConfig, Kafka};
@@ -125,14 +159,22 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     /// # }
     /// ```
     ///
-    /// If it returns [`Permanent`](crate::Permanent), as [`Message::parse`] does, or an error of serde_json or of the
-    /// standard library's parsers for UTF-8 and numbers, the record becomes a dead letter without an id. Any other
-    /// error or a panic may pass, as when a schema registry is down, so the record is repeated, and later ones wait.
+    /// The function is cloned for each record, so let it capture references or `Arc`s.
+    ///
+    /// If it returns a parser's error or [`Permanent`](crate::Permanent), the record becomes a dead letter without an id.
+    /// The parsers are [`Message::parse`], serde_json, and those of the standard library for UTF-8 and numbers. After
+    /// their errors, the later records of that key wait, if the consumer has arrival ordering. After any other
+    /// `Permanent`, they go on.
+    ///
+    /// Any other error or a panic may pass, as when a schema registry is down, so the record is repeated, and all later
+    /// ones wait.
     /// While one call outlives the consumer's [`lease`](Consumer::lease), [`is_alive`](Consumer::is_alive) is `false`.
     #[must_use]
     pub fn identify<J>(self, identify: J) -> Kafka<J>
     where
-        J: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+        // Each call consumes a clone. If it borrowed the function, the compiler could not prove that the future of `run`
+        // is `Send` whenever the function's type has a lifetime.
+        J: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone,
     {
         Kafka {
             config: self.config,
@@ -163,7 +205,8 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
     ///
     /// # Errors
     ///
-    /// A setting is refused, Kafka reports a fatal error, or the workers stop.
+    /// A setting is refused, Kafka reports a fatal error, or the workers stop. A record has a key, but the consumer has no
+    /// sequence, or `identify` has changed more than it may.
     pub async fn run<P: Pool>(
         &self,
         consumer: &Consumer<P>,
@@ -192,6 +235,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             starts_at_end: settings::starts_at_end(&config)?,
             fetch_wait: settings::fetch_wait(&config)?,
             is_closing: false.into(),
+            new_topics: Default::default(),
         };
         let kafka = context::connect(config, context, group)?;
         kafka.subscribe(&Vec::from_iter(self.topics.iter().map(String::as_str)))?;
@@ -230,19 +274,26 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         kafka: &Client<impl ConsumerContext + 'static>,
         consumer: &Consumer<P>,
         ending: &Ending,
-    ) -> KafkaResult<()> {
+    ) -> Result<(), Error> {
         let (policy, group) = (&consumer.policy, &kafka.context().group);
         // Other consumers keep the order between keys too.
         let reads_on = policy.concurrency > 1 && policy.isolation != Some(Isolation::Serializable);
         let dispatcher = reads_on
             .then(|| Dispatcher::new(consumer, &group.offsets, &ending.halt, warn_of_repeat));
-        // An error of Kafka must outlive the running handlers, also if the shutdown timeout ends them.
+        let reader = Reader {
+            identify: &self.identify,
+            kafka,
+            consumer,
+            dispatcher: dispatcher.as_deref(),
+            ending,
+            watch: Watch::start(policy, &consumer.shared.identifying),
+            suspects: Suspects::new(self.config.get("group.id").unwrap_or_default()),
+        };
+        // An error must outlive the running handlers, also if the shutdown timeout ends them.
         let mut result = Ok(());
         let reading = async {
             let _guard = ending.halt.clone().drop_guard();
-            result = self
-                .read(kafka, consumer, dispatcher.as_deref(), ending)
-                .await;
+            result = reader.run().await;
         };
         let dispatching = async {
             if let Some(dispatcher) = &dispatcher {
@@ -251,63 +302,22 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
         };
         let storing = async {
             loop {
-                time::sleep(TICK).await;
-                group.store(kafka);
+                for _ in 0..TICKS_PER_POSITIONS {
+                    time::sleep(TICK).await;
+                    group.store(kafka);
+                }
+                group.pass_markers(kafka);
             }
         };
         let polling = until_shutdown_timeout(policy, &ending.stop, join(reading, dispatching));
         select(Box::pin(polling), pin!(storing)).await;
+        group.pass_markers(kafka);
         group.store(kafka);
         self.log_unfinished(policy, group.offsets.lock().count_unfinished());
+        if dispatcher.is_some_and(|it| it.lacks_sequence()) {
+            return Err(Error::undeclared(policy));
+        }
         result
-    }
-
-    /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next.
-    async fn read<P: Pool>(
-        &self,
-        kafka: &Client<impl ConsumerContext + 'static>,
-        consumer: &Consumer<P>,
-        dispatcher: Option<&Dispatcher<P>>,
-        Ending { stop, halt }: &Ending,
-    ) -> KafkaResult<()> {
-        let watch = Watch::start(&consumer.policy, &consumer.shared.identifying);
-        let offsets = &kafka.context().group.offsets;
-        // A poll fills a list or a batch, but never waits for more records.
-        let full_size = consumer.policy.batch_size.max(100);
-        let (mut stream, mut size) = (kafka.stream(), full_size);
-        while let Some(poll) = stop
-            .run_until_cancelled(next_poll(&mut stream, size, offsets))
-            .await
-        {
-            let (records, mut tickets) = poll?;
-            let mut rest = &records[..];
-            while !rest.is_empty() && !halt.is_cancelled() {
-                let (messages, delay) = self.identify_first(rest, &consumer.policy, &watch).await;
-                let tickets = Vec::from_iter(tickets.drain(..messages.len()));
-                rest = &rest[messages.len()..];
-                match dispatcher {
-                    _ if messages.is_empty() => {}
-                    Some(dispatcher) => dispatcher.add(&messages, tickets),
-                    None if deliver(&messages, consumer, halt).await => {
-                        offsets.lock().finish(tickets)
-                    }
-                    None => {}
-                }
-                if let Some(delay) = delay {
-                    halt.run_until_cancelled(time::sleep(delay)).await;
-                }
-            }
-            drop(records);
-            if let Some(dispatcher) = dispatcher {
-                let has_room = stop.run_until_cancelled(dispatcher.wait_for_room()).await;
-                size = if has_room == Some(true) { full_size } else { 1 };
-            }
-        }
-        if let Some(dispatcher) = dispatcher {
-            halt.run_until_cancelled(dispatcher.wait_until_empty())
-                .await;
-        }
-        Ok(())
     }
 
     fn log_unfinished(&self, policy: &Policy, count: usize) {
@@ -324,50 +334,6 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>> Kafka<I> {
             ),
         }
     }
-
-    /// Returns the messages up to the first record for which `identify` fails, and the delay before its next try.
-    async fn identify_first<'r>(
-        &self,
-        records: &'r [BorrowedMessage<'_>],
-        policy: &Policy,
-        watch: &Watch<'_>,
-    ) -> (Vec<Message<'r>>, Option<Duration>) {
-        let mut messages = Vec::new();
-        for record in records {
-            let identifying = record::identified(record, &self.identify, &policy.name);
-            match watch.during(record::place(record), identifying).await {
-                Ok(message) => messages.push(message),
-                Err(delay) => return (messages, Some(delay)),
-            }
-        }
-        (messages, None)
-    }
-}
-
-/// Repeats until the inbox has all messages. Returns `false` if the halt comes first.
-async fn deliver<P: Pool>(
-    messages: &[Message<'_>],
-    consumer: &Consumer<P>,
-    halt: &CancellationToken,
-) -> bool {
-    while let Err(error) = consumer.process_batch(messages).await {
-        warn_of_repeat(&consumer.policy, &error);
-        if halt.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
-            return false;
-        }
-    }
-    true
-}
-
-fn warn_of_repeat(policy: &Policy, error: &crate::Error) {
-    let (consumer, sqlstate) = (&*policy.name, error.sqlstate());
-    // Only the server's texts can quote a payload.
-    let reason = sqlstate.is_none().then(|| error.to_string());
-    let advice = sqlstate.and_then(advice_for);
-    warn!(
-        consumer,
-        sqlstate, reason, advice, "the records will be repeated"
-    );
 }
 
 /// Hides the configuration, which can have a password.

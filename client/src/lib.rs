@@ -36,6 +36,9 @@ pub mod consumer;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 
+#[cfg(feature = "kafka")]
+pub mod cloudevents;
+
 pub use crate::{
     consumer::Inbox,
     driver::{Connection, Driver, Executor},

@@ -77,6 +77,8 @@ struct State {
     coming: usize,
     /// Whether an error may concern all messages, and none has finished since.
     is_failing: bool,
+    /// Whether a message has had a context, but no sequence. That has halted the dispatcher.
+    lacks_sequence: bool,
     /// The last message that `retry_one` has brought back.
     probe: Option<Number>,
     retry_at: Instant,
@@ -122,6 +124,7 @@ impl<P: Pool> Dispatcher<P> {
                 tasks: 0,
                 coming: 0,
                 is_failing: false,
+                lacks_sequence: false,
                 probe: None,
                 retry_at: now,
                 fitting: 0,
@@ -164,6 +167,10 @@ impl<P: Pool> Dispatcher<P> {
         while self.state.lock().queue.count_unfinished() > 0 {
             self.may_have_room.notified().await;
         }
+    }
+
+    pub(crate) fn lacks_sequence(&self) -> bool {
+        self.state.lock().lacks_sequence
     }
 
     /// Starts tasks. After the halt, it returns when the running transactions have ended. Dropping the future aborts
@@ -302,6 +309,11 @@ impl<P: Pool> Dispatcher<P> {
             most: share_size(consumer, most),
         }
     }
+}
+
+/// Returns whether the inbox has refused a message because its context has no declared sequence. No repeat cures that.
+pub(crate) fn lacks_sequence(error: &Error) -> bool {
+    error.of_inbox().and_then(Error::sqlstate) == Some("42704")
 }
 
 fn arrival_of((job, ticket): (Job<'static>, Ticket)) -> Arrival<Job<'static>, Ticket> {

@@ -10,6 +10,8 @@
 //!    copies that the loop reads after the rebalance wait behind all the originals.
 //! 4. They stop doing that if the partition may have been rewound, because its records must then run again. A new *era*
 //!    begins, and the tickets of older eras only hold the offset back until they are finished.
+//! 5. A partition without tickets also passes the markers of transactions, which the loop never gets. Otherwise Kafka's
+//!    retention would make the offset of a quiet partition invalid.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -48,6 +50,8 @@ struct Partition {
     stored: Option<i64>,
     /// The next record has at least this offset, unless the log was truncated.
     next_to_read: i64,
+    /// Whether the library's position can still be one of an earlier topic of the same name.
+    is_rewinding: bool,
 }
 
 #[derive(Default, PartialEq)]
@@ -114,7 +118,7 @@ impl Offsets {
         if partition.state == State::Lost || committed.is_none() || committed < partition.stored {
             partition.begin_era();
         }
-        partition.state = State::Assigned;
+        (partition.state, partition.is_rewinding) = (State::Assigned, false);
         (partition.stored, partition.next_to_read) = (committed, committed.unwrap_or(0));
         if start.is_some() && partition.records.is_empty() {
             partition.reached = start;
@@ -140,13 +144,33 @@ impl Offsets {
         }
     }
 
+    /// The topic was deleted and created again, so no earlier offset means anything, also in a revoked partition.
+    pub(crate) fn begin_topic(&mut self, topic: &str) {
+        for partition in self.partitions.iter_mut().filter(|it| it.place.0 == topic) {
+            partition.begin_era();
+            (partition.next_to_read, partition.is_rewinding) = (0, true);
+        }
+    }
+
+    /// The library has passed everything before `position`, and each of those records has got a ticket.
+    pub(crate) fn note_position(&mut self, place: Place<'_>, position: i64) {
+        let partition = self.partition_at(place);
+        if partition.state == State::Assigned
+            && partition.records.is_empty()
+            && !partition.is_rewinding
+        {
+            partition.reached = partition.reached.max(Some(position));
+            partition.next_to_read = partition.next_to_read.max(position);
+        }
+    }
+
     pub(crate) fn read(&mut self, place: Place<'_>, offset: i64) -> Ticket {
         let index = self.index_of(place);
         let partition = &mut self.partitions[index];
         if offset < partition.next_to_read {
             partition.begin_era();
         }
-        partition.next_to_read = offset + 1;
+        (partition.next_to_read, partition.is_rewinding) = (offset + 1, false);
         let number = partition.first_number + partition.records.len();
         partition.records.push_back(Record {
             offset,

@@ -4,7 +4,6 @@
 /// Returns the advice for an SQLSTATE. The clients for the other languages have the same list.
 pub(super) fn advice_for(sqlstate: &str) -> Option<&'static str> {
     Some(match sqlstate {
-        "42704" => "declare the consumer's sequence, or drop the context in identify",
         "22023" => {
             "check whether the message's type, by default its topic, belongs to another sequence"
         }

@@ -19,6 +19,9 @@ use super::group::Group;
 
 pub(super) type Client<C> = StreamConsumer<Logging<C>>;
 
+/// How librdkafka prints the id of a topic if it knows none.
+const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
+
 pub(super) struct Logging<C> {
     inner: C,
     pub(super) group: Group,
@@ -26,6 +29,8 @@ pub(super) struct Logging<C> {
     is_rdkafka_heard: bool,
     /// The least severe level that the application's context gets.
     inner_level: Level,
+    /// Whether the application has set `debug`. Otherwise librdkafka's debug lines are only for us.
+    wants_debug: bool,
 }
 
 pub(super) fn connect<C: ConsumerContext + 'static>(
@@ -40,15 +45,27 @@ pub(super) fn connect<C: ConsumerContext + 'static>(
         true => Level::Warning,
         false => config.log_level,
     };
-    if !is_at_least(Level::Info, config.log_level) {
-        config.set_log_level(Level::Info);
-    }
+    let own_debug = config.get("debug").filter(|it| !it.is_empty());
+    let wants_debug = own_debug.is_some();
+    let debug = own_debug.map_or("metadata".into(), |it| format!("metadata,{it}"));
+    config.set("debug", debug).set_log_level(Level::Debug); // for `topic_with_new_id`
     config.create_with_context(Logging {
         inner,
         group,
         is_rdkafka_heard: !is_unheard(&ClientConfig::new()),
         inner_level,
+        wants_debug,
     })
+}
+
+/// Returns the topic if this line of the log says that it was created again.
+///
+/// rdkafka has no call that returns a topic's id, and a request could not tell which records were fetched before its
+/// answer. This line is queued before the first record of the new topic. `examples/kafka/tests` fails if it changes.
+fn topic_with_new_id(line: &str) -> Option<&str> {
+    let (start, ids) = line.split_once(" changed id from ")?;
+    let (_, topic) = start.rsplit_once("Topic ")?;
+    (!ids.contains(NO_TOPIC_ID)).then_some(topic)
 }
 
 /// Compares severities. As in syslog, the more severe level has the lower number.
@@ -60,8 +77,12 @@ impl<C: ClientContext> ClientContext for Logging<C> {
     const ENABLE_REFRESH_OAUTH_TOKEN: bool = C::ENABLE_REFRESH_OAUTH_TOKEN;
 
     fn log(&self, level: Level, facility: &str, text: &str) {
+        if let Some(topic) = topic_with_new_id(text) {
+            self.group.note_new_topic(topic);
+        }
         let consumer = &*self.group.consumer;
         match level {
+            Level::Debug if !self.wants_debug => return,
             // A broker closes the connection of a client that lacks TLS or a login. librdkafka does not report that as
             // an error, and the error that follows only says that all brokers are down. This line is the only clue.
             Level::Warning | Level::Info if facility == "FAIL" => warn!(

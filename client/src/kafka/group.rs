@@ -1,9 +1,10 @@
-//! Tells [`Offsets`] of each rebalance, and hands its offsets to librdkafka.
+//! Tells [`Offsets`] of each rebalance and of each topic that is created again, and hands its offsets to librdkafka.
 //!
 //! A rebalance's callback runs inside the loop's poll. It can wait for a broker, but never for a handler.
 
 use std::{
     collections::HashMap,
+    mem,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -30,6 +31,8 @@ pub(super) struct Group {
     pub(super) fetch_wait: Duration,
     /// A client that closes can still serve an assignment, but its lookups would get no answer.
     pub(super) is_closing: AtomicBool,
+    /// The topics that were created again, each with whether its assigned partitions must still be rewound.
+    pub(super) new_topics: Mutex<HashMap<String, bool>>,
 }
 
 impl Group {
@@ -59,10 +62,76 @@ impl Group {
     /// Auto-commit, a rebalance or the end of the client then commits the offsets. A partition refuses its offset if it
     /// is about to be revoked, or is not yet fully assigned.
     pub(super) fn store<C: ConsumerContext>(&self, kafka: &impl Consumer<C>) {
+        self.rewind_new_topics(kafka);
         self.offsets.lock().store_due(|place, offset| {
             let list = list_of([(place, Offset::Offset(offset))]);
             list.and_then(|it| kafka.store_offsets(&it)).is_ok()
         });
+    }
+
+    /// Lets the offsets pass the markers of transactions. Never call it while the client closes, because that drops
+    /// records which have no ticket.
+    pub(super) fn pass_markers<C: ConsumerContext>(&self, kafka: &impl Consumer<C>) {
+        for it in kafka.position().unwrap_or_default().elements() {
+            if let Offset::Offset(position) = it.offset() {
+                let place = (it.topic(), it.partition());
+                self.offsets.lock().note_position(place, position);
+            }
+        }
+    }
+
+    pub(super) fn note_new_topic(&self, topic: &str) {
+        warn!(
+            consumer = self.consumer,
+            "the topic {topic} was created again: the loop reads it from its start"
+        );
+        self.offsets.lock().begin_topic(topic);
+        self.new_topics.lock().insert(topic.to_owned(), true);
+    }
+
+    /// librdkafka would go on at the old topic's offsets, and commit them for the new one. Returns the topics that this
+    /// call has rewound.
+    pub(super) fn rewind_new_topics<C: ConsumerContext>(
+        &self,
+        kafka: &impl Consumer<C>,
+    ) -> Vec<String> {
+        let mut topics = Vec::new();
+        for (topic, must_rewind) in &mut *self.new_topics.lock() {
+            if mem::take(must_rewind) {
+                topics.push(topic.clone());
+            }
+        }
+        for topic in &topics {
+            for it in kafka
+                .assignment()
+                .unwrap_or_default()
+                .elements_for_topic(topic)
+            {
+                // These calls fail for a partition that the new topic lacks, or that is being revoked.
+                _ = kafka.seek(topic, it.partition(), Offset::Beginning, Duration::ZERO);
+                if let Ok(start) = list_of([((&**topic, it.partition()), Offset::Offset(0))]) {
+                    _ = kafka.store_offsets(&start);
+                    // Auto-commit skips an offset below the last one that it has committed.
+                    _ = kafka.commit(&start, CommitMode::Async);
+                }
+            }
+        }
+        topics
+    }
+
+    /// Returns where these partitions, which have no offset, start with `latest`. All records of a topic that was created
+    /// again are new.
+    fn starts<'t, C: ConsumerContext>(
+        &self,
+        kafka: &(impl Consumer<C> + Sync),
+        lookup: &mut Lookup,
+        places: Vec<Place<'t>>,
+    ) -> HashMap<Place<'t>, i64> {
+        let is_new = |place: &Place<'_>| self.new_topics.lock().contains_key(place.0);
+        let (new, old): (Vec<_>, _) = places.into_iter().partition(is_new);
+        let mut starts = lookup.ends(kafka, old);
+        starts.extend(new.into_iter().map(|it| (it, 0)));
+        starts
     }
 
     fn assign<C: ConsumerContext>(
@@ -79,7 +148,7 @@ impl Group {
         let mut committed = lookup.committed(kafka, &wanted);
         let missing = Vec::from_iter(committed.extract_if(|_, it| *it < 0).map(|it| it.0));
         let starts = match self.starts_at_end {
-            true => lookup.ends(kafka, missing),
+            true => self.starts(kafka, &mut lookup, missing),
             false => HashMap::new(),
         };
         if !starts.is_empty() {

@@ -1,25 +1,35 @@
 //! Reads one poll from rdkafka's stream.
 
+use std::future::ready;
+
 use futures_util::{Stream, StreamExt, TryStreamExt};
-use parking_lot::Mutex;
 use rdkafka::{
+    consumer::{Consumer as _, ConsumerContext},
     error::{KafkaError, KafkaResult, RDKafkaErrorCode},
     message::{BorrowedMessage, Message as _},
 };
 use tracing::warn;
 
-use crate::consumer::offsets::{Offsets, Ticket};
+use super::context::Client;
+use crate::consumer::offsets::Ticket;
 
 /// Waits for one record, and adds those that have already arrived. It leaves out the errors from which librdkafka
 /// recovers by itself, because the context has logged them.
 pub(super) async fn next_poll<'k>(
     stream: impl Stream<Item = KafkaResult<BorrowedMessage<'k>>> + Unpin,
     size: usize,
-    offsets: &Mutex<Offsets>,
+    kafka: &Client<impl ConsumerContext + 'static>,
 ) -> KafkaResult<(Vec<BorrowedMessage<'k>>, Vec<Ticket>)> {
+    let group = &kafka.context().group;
+    // A record that has come before its topic's rewind was fetched at an old offset. It comes again.
+    let stream = stream.try_filter(|record| {
+        let rewound = group.rewind_new_topics(kafka);
+        ready(!rewound.iter().any(|it| it == record.topic()))
+    });
     // A record gets its ticket at once, because the stream can serve a rebalance before the poll is complete.
     let with_tickets = stream.map_ok(|record| {
-        let ticket = offsets
+        let ticket = group
+            .offsets
             .lock()
             .read((record.topic(), record.partition()), record.offset());
         (record, ticket)

@@ -5,6 +5,7 @@ use std::{
     error::Error as StdError,
     num::{ParseFloatError, ParseIntError},
     panic::{AssertUnwindSafe, catch_unwind},
+    ptr,
     str::Utf8Error,
     string::FromUtf8Error,
     time::Duration,
@@ -15,20 +16,32 @@ use rdkafka::message::{BorrowedMessage, Headers, Message as _};
 use serde_json::{Map, Value};
 use tracing::warn;
 
+use super::Error;
 use crate::{
     consumer::dispatch::PAUSE,
-    error::{HandlerError, chain},
+    error::{HandlerError, chain, with_causes},
     message::Message,
+    text::{as_ascii, without_nul},
     verdict::Verdict,
 };
 
-/// Makes a message of the record, and lets the user's `identify` set its id, context, type and position. If `identify`
-/// fails for another reason than bad content, returns the delay after which the caller must try again.
+/// The most characters of an error of `identify` that its dead letter keeps.
+const LONGEST_ERROR: usize = 2000;
+
+/// Why a record has not become a message.
+pub(super) enum Interruption {
+    /// `identify` has failed for a reason that may pass, so call it again after this delay.
+    Repeat(Duration),
+    /// The loop must end.
+    Fatal(Error),
+}
+
+/// Makes a message of the record, and lets the user's `identify` set its id, context, type and position.
 pub(super) async fn identified<'r>(
     record: &'r BorrowedMessage<'_>,
-    identify: &impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError>,
+    identify: impl AsyncFnOnce(&mut Message<'_>) -> Result<(), HandlerError>,
     consumer: &str,
-) -> Result<Message<'r>, Duration> {
+) -> Result<Message<'r>, Interruption> {
     let mut message = read(record);
     let mut changed = message.clone();
     let result = AssertUnwindSafe(async { identify(&mut changed).await }).catch_unwind();
@@ -37,6 +50,10 @@ pub(super) async fn identified<'r>(
         .unwrap_or_else(|_| Err("it has panicked".into()))
     {
         Ok(()) => {
+            if let Some(field) = changed_content(&message, &changed) {
+                let record = place(record);
+                return Err(Interruption::Fatal(Error::Changed { field, record }));
+            }
             (message.id, message.context) = (changed.id, changed.context);
             (message.message_type, message.position) = (changed.message_type, changed.position);
             if message.id.is_empty() {
@@ -48,26 +65,60 @@ pub(super) async fn identified<'r>(
             }
         }
         Err(error) => {
-            let kind = bad_content(&error).ok_or_else(|| delay_after(&error, record))?;
+            let repeat = || Interruption::Repeat(delay_after(&error, record));
+            let kind = bad_content(&error).ok_or_else(repeat)?;
             warn!(
                 consumer,
                 record = place(record),
                 error = kind,
                 "identify has refused the record"
             );
-            // The inbox stores a message without an id as a dead letter, and recognizes it by its content and headers.
-            // The header therefore gets only the kind of the error. The error's text could vary, and each redelivery
-            // would then leave another dead letter.
-            (message.id, message.context, message.message_type) = Default::default();
-            message.headers["identity_error"] = kind.into();
+            unidentify(&mut message, kind, &error);
         }
     }
     Ok(message)
 }
 
+/// Returns the name of a field that `identify` has changed, but that the inbox gets from the record.
+fn changed_content(read: &Message<'_>, changed: &Message<'_>) -> Option<&'static str> {
+    let has_payload = ptr::eq(&*read.payload, &*changed.payload) || read.payload == changed.payload;
+    let fields = [
+        (
+            "payload",
+            has_payload && read.is_tombstone == changed.is_tombstone,
+        ),
+        ("key", read.key == changed.key),
+        ("headers", read.headers == changed.headers),
+    ];
+    fields
+        .into_iter()
+        .find_map(|(name, is_same)| (!is_same).then_some(name))
+}
+
+/// Removes the message's id, so that the inbox stores it as a dead letter.
+///
+/// The inbox recognizes its redelivery by content and headers, apart from the error's text, which can vary. The context
+/// stays, so that the key's later records wait, unless the application has given the record up.
+fn unidentify(message: &mut Message<'_>, kind: &str, error: &HandlerError) {
+    message.id = Cow::default();
+    if let Some(Verdict::Permanent { source, .. }) = Verdict::of(error)
+        && parser_of(source).is_none()
+    {
+        (message.context, message.message_type) = Default::default();
+    }
+    let mut text = as_ascii(&without_nul(&with_causes(error)));
+    text.truncate(LONGEST_ERROR);
+    message.headers["identity_error"] = kind.into();
+    message.headers["identity_error_text"] = text.into();
+}
+
 fn read<'r>(record: &'r BorrowedMessage<'_>) -> Message<'r> {
     let mut headers = headers(record);
     headers.insert("kafka_record".into(), place(record).into());
+    match record.timestamp().to_millis() {
+        Some(millis) => headers.insert("kafka_timestamp".into(), millis.to_string().into()),
+        None => headers.remove("kafka_timestamp"),
+    };
     let id = headers.get("id").and_then(Value::as_str);
     let id = id.unwrap_or_default().to_owned();
     let mut message = Message::new(record.topic(), id, record.payload().unwrap_or_default());
@@ -96,12 +147,17 @@ pub(super) fn place(record: &BorrowedMessage<'_>) -> String {
 }
 
 /// If this error of `identify` means that the record's content is bad, so that no repeat can help, returns the name of
-/// its kind. A parser's error counts only if it is the outermost one. As the cause of another error, it may be about
-/// something else, such as a schema registry's answer.
+/// its kind.
 fn bad_content(error: &HandlerError) -> Option<&'static str> {
-    if let Some(Verdict::Permanent { .. }) = Verdict::of(error) {
-        return Some("Permanent");
+    match Verdict::of(error) {
+        Some(Verdict::Permanent { .. }) => Some("Permanent"),
+        _ => parser_of(error),
     }
+}
+
+/// Returns the name of a parser's error. It counts only if it is the outermost one. As the cause of another error, it
+/// may be about something else, such as a schema registry's answer.
+fn parser_of(error: &HandlerError) -> Option<&'static str> {
     let error: &(dyn StdError + 'static) = &**error;
     let json = error.downcast_ref::<serde_json::Error>();
     let kinds = [

@@ -24,13 +24,13 @@ const LONGEST_REPEATING: Duration = Duration::from_secs(30);
 const MOST_READ_ONLY_REPEATS: u32 = 4;
 
 /// Stores a message. If the pool's connection is dead, does not answer or leads to a demoted primary, it tries again on
-/// another one. That is safe, because `inbox_put` deduplicates.
+/// another one. That is safe, because `inbox_put` deduplicates. Returns whether the message was new.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
     policy: &Policy,
     shared: &Shared,
     slot: &mut Slot<'r, D, G>,
     delivery: &Delivery<'_, '_>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let (start, mut failures, mut refusals) = (Instant::now(), 0, 0);
     loop {
         let result = match slot.get().await {
@@ -38,8 +38,9 @@ pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
             Err(error) if error.is_silent() => Err(error),
             Err(error) => return Err(error),
         };
-        let Err(error) = slot.checked(result).await else {
-            return Ok(());
+        let error = match slot.checked(result).await {
+            Ok(is_new) => return Ok(is_new),
+            Err(error) => error,
         };
         failures += 1;
         refusals += u32::from(error.is_read_only());
@@ -57,14 +58,14 @@ async fn put_on<D: Driver>(
     shared: &Shared,
     connection: &mut D,
     delivery: &Delivery<'_, '_>,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     match store(policy, shared, connection, put_of(&policy.name, delivery)).await {
         Err(error) if may_be_invalid(&error) => {
             keep_invalid(policy, shared, connection, delivery, &error)
                 .await
-                .map(drop)
+                .map(|it| it == Outcome::DeadLetter)
         }
-        result => result.map(drop),
+        result => result,
     }
 }
 

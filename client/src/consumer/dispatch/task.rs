@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use tokio::time::{self, Instant};
 use tracing::warn;
 
-use super::{Dispatcher, PAUSE, State};
+use super::{Dispatcher, PAUSE, State, lacks_sequence};
 use crate::{
     consumer::{
         Outcome, Pool,
@@ -69,6 +69,10 @@ impl<P: Pool> Dispatcher<P> {
         });
         match result {
             Ok(()) => {}
+            Err(Interruption::Failed(error)) if lacks_sequence(&error) => {
+                self.state.lock().lacks_sequence = true;
+                self.halt.cancel();
+            }
             Err(Interruption::Failed(error)) => self.set_aside(&mut share, &error),
             Err(Interruption::NoConnection(error)) => {
                 self.pause_after_refusal(&mut share, &error).await;

@@ -256,3 +256,37 @@ fn a_removal_also_concerns_a_partition_that_was_revoked_before() {
     offsets.finish([ticket]);
     assert_eq!(offsets.partitions[0].due(), None);
 }
+
+#[test]
+fn only_an_assigned_partition_without_tickets_passes_a_marker() {
+    let (mut offsets, place) = (Offsets::default(), (TOPIC, 0));
+    offsets.assign(place, Some(500), None);
+    let ticket = offsets.read(place, 500);
+    offsets.note_position(place, 502);
+    assert_eq!(offsets.partitions[0].due(), None);
+    offsets.finish([ticket]);
+    offsets.note_position(place, 502);
+    assert_eq!(offsets.partitions[0].due(), Some(502));
+    offsets.revoke(place);
+    offsets.note_position(place, 600);
+    assert_eq!(offsets.partitions[0].due(), Some(502));
+}
+
+#[test]
+fn a_topic_that_is_created_again_gets_no_offset_of_the_old_one() {
+    let (mut offsets, kept, revoked) = (Offsets::default(), (TOPIC, 0), (TOPIC, 1));
+    let tickets = [kept, revoked].map(|place| {
+        offsets.assign(place, Some(500), None);
+        offsets.read(place, 500)
+    });
+    offsets.revoke(revoked);
+    offsets.begin_topic(TOPIC);
+    offsets.finish(tickets);
+    offsets.note_position(kept, 501);
+    offsets.assign(revoked, Some(500), None);
+    assert_eq!([0, 1].map(|it| offsets.partitions[it].due()), [None; 2]);
+
+    let ticket = offsets.read(kept, 0);
+    offsets.finish([ticket]);
+    assert_eq!(offsets.partitions[0].due(), Some(1));
+}

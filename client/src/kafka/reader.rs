@@ -1,0 +1,190 @@
+//! Reads polls, makes messages of their records, and passes those to the consumer.
+
+use rdkafka::{
+    consumer::{Consumer as _, ConsumerContext},
+    message::BorrowedMessage,
+};
+use tokio::time;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{
+    Error,
+    advice::advice_for,
+    context::Client,
+    poll::next_poll,
+    record::{self, Interruption},
+    suspects::Suspects,
+    watch::Watch,
+};
+use crate::{
+    consumer::{
+        Consumer, Pool,
+        dispatch::{Dispatcher, PAUSE, lacks_sequence},
+        offsets::Ticket,
+    },
+    error::HandlerError,
+    message::Message,
+    processing::policy::Policy,
+};
+
+/// The two steps in which a call ends. Without `finish_on_stop`, they are one.
+pub(super) struct Ending {
+    /// The loop reads no more, the workers stop, and the `shutdown_timeout` runs.
+    pub(super) stop: CancellationToken,
+    /// The loop also starts and repeats nothing.
+    pub(super) halt: CancellationToken,
+}
+
+pub(super) struct Reader<'r, I, C: ConsumerContext + 'static, P: Pool> {
+    pub(super) identify: &'r I,
+    pub(super) kafka: &'r Client<C>,
+    pub(super) consumer: &'r Consumer<P>,
+    pub(super) dispatcher: Option<&'r Dispatcher<P>>,
+    pub(super) ending: &'r Ending,
+    pub(super) watch: Watch<'r>,
+    pub(super) suspects: Suspects<'r>,
+}
+
+impl<I, C, P> Reader<'_, I, C, P>
+where
+    I: AsyncFnOnce(&mut Message<'_>) -> Result<(), HandlerError> + Clone,
+    C: ConsumerContext + 'static,
+    P: Pool,
+{
+    /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next.
+    pub(super) async fn run(mut self) -> Result<(), Error> {
+        let (kafka, Ending { stop, halt }) = (self.kafka, self.ending);
+        // A poll fills a list or a batch, but never waits for more records.
+        let full_size = self.consumer.policy.batch_size.max(100);
+        let (mut stream, mut size) = (kafka.stream(), full_size);
+        while let Some(poll) = stop
+            .run_until_cancelled(next_poll(&mut stream, size, kafka))
+            .await
+        {
+            let (records, tickets) = poll?;
+            self.pass_poll(records, tickets).await?;
+            if let Some(dispatcher) = self.dispatcher {
+                let has_room = stop.run_until_cancelled(dispatcher.wait_for_room()).await;
+                size = if has_room == Some(true) { full_size } else { 1 };
+            }
+        }
+        if let Some(dispatcher) = self.dispatcher {
+            halt.run_until_cancelled(dispatcher.wait_until_empty())
+                .await;
+        }
+        Ok(())
+    }
+
+    async fn pass_poll(
+        &mut self,
+        records: Vec<BorrowedMessage<'_>>,
+        mut tickets: Vec<Ticket>,
+    ) -> Result<(), Error> {
+        let Ending { stop, halt } = self.ending;
+        self.suspects
+            .begin_poll(&records, self.consumer, stop)
+            .await;
+        let mut rest = &records[..];
+        while !rest.is_empty() && !halt.is_cancelled() {
+            let (messages, interruption) = self.identify_first(rest).await;
+            let (first, others) = rest.split_at(messages.len());
+            rest = others;
+            let tickets = Vec::from_iter(tickets.drain(..first.len()));
+            self.pass_messages(first, messages, tickets).await?;
+            match interruption {
+                Some(Interruption::Repeat(delay)) => {
+                    halt.run_until_cancelled(time::sleep(delay)).await;
+                }
+                Some(Interruption::Fatal(error)) => return Err(error),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the messages up to the first record for which `identify` fails, and what to do about that one.
+    async fn identify_first<'m>(
+        &self,
+        records: &'m [BorrowedMessage<'_>],
+    ) -> (Vec<Message<'m>>, Option<Interruption>) {
+        let mut messages = Vec::new();
+        for record in records {
+            let identifying =
+                record::identified(record, self.identify.clone(), &self.consumer.policy.name);
+            match self.watch.during(record::place(record), identifying).await {
+                Ok(message) => messages.push(message),
+                Err(interruption) => return (messages, Some(interruption)),
+            }
+        }
+        (messages, None)
+    }
+
+    /// Stores the suspects, and then runs the other messages. The three lists have the same order.
+    async fn pass_messages(
+        &mut self,
+        records: &[BorrowedMessage<'_>],
+        messages: Vec<Message<'_>>,
+        tickets: Vec<Ticket>,
+    ) -> Result<(), Error> {
+        let (consumer, offsets) = (self.consumer, &self.kafka.context().group.offsets);
+        let (mut others, mut their_tickets) = (Vec::new(), Vec::new());
+        for ((record, message), ticket) in records.iter().zip(messages).zip(tickets) {
+            if !self.suspects.contains(record) {
+                others.push(message);
+                their_tickets.push(ticket);
+                continue;
+            }
+            let Some(is_new) = self.repeat(|| consumer.put_if_new(&message)).await? else {
+                return Ok(());
+            };
+            if is_new {
+                self.suspects.note_new(record);
+            }
+            offsets.lock().finish([ticket]);
+        }
+
+        if others.is_empty() {
+            return Ok(());
+        }
+        if let Some(dispatcher) = self.dispatcher {
+            dispatcher.add(&others, their_tickets);
+        } else if self
+            .repeat(|| consumer.process_batch(&others))
+            .await?
+            .is_some()
+        {
+            offsets.lock().finish(their_tickets);
+        }
+        Ok(())
+    }
+
+    /// Repeats a call until it succeeds. Returns `None` if the halt comes first.
+    async fn repeat<T, F: Future<Output = Result<T, crate::Error>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<Option<T>, Error> {
+        let (policy, halt) = (&self.consumer.policy, &self.ending.halt);
+        loop {
+            match call().await {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(error) if lacks_sequence(&error) => return Err(Error::undeclared(policy)),
+                Err(error) => warn_of_repeat(policy, &error),
+            }
+            if halt.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
+                return Ok(None);
+            }
+        }
+    }
+}
+
+pub(super) fn warn_of_repeat(policy: &Policy, error: &crate::Error) {
+    let (consumer, sqlstate) = (&*policy.name, error.sqlstate());
+    // Only the server's texts can quote a payload.
+    let reason = sqlstate.is_none().then(|| error.to_string());
+    let advice = sqlstate.and_then(advice_for);
+    warn!(
+        consumer,
+        sqlstate, reason, advice, "the records will be repeated"
+    );
+}
