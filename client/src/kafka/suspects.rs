@@ -71,7 +71,7 @@ impl<'k> Suspects<'k> {
             warn!(
                 consumer,
                 record = place(record),
-                "processes keep starting at the same record, so its partition's next records are stored for the workers"
+                "this is the third start at the record, so the next records are stored in case one crashes the process"
             );
             self.set(record.topic(), record.partition(), true);
         }

@@ -24,7 +24,7 @@ const LONGEST_REPEATING: Duration = Duration::from_secs(30);
 const MOST_READ_ONLY_REPEATS: u32 = 4;
 
 /// Stores a message. If the pool's connection is dead, does not answer or leads to a demoted primary, it tries again on
-/// another one. That is safe, because `inbox_put` deduplicates. Returns whether the message was new.
+/// another one. That is safe, because `inbox_put` deduplicates. Returns whether the message was new and valid.
 pub(crate) async fn put<'r, D: Driver, G: Future<Output = Connected<'r, D>>>(
     policy: &Policy,
     shared: &Shared,
@@ -63,7 +63,7 @@ async fn put_on<D: Driver>(
         Err(error) if may_be_invalid(&error) => {
             keep_invalid(policy, shared, connection, delivery, &error)
                 .await
-                .map(|it| it == Outcome::DeadLetter)
+                .map(|_| false)
         }
         result => result,
     }

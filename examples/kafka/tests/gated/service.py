@@ -32,4 +32,4 @@ with ConnectionPool(os.environ["DATABASE_URL"], max_size=9, open=True) as pool:
         pool, "orders", reserve,
         concurrency=concurrency, max_attempts=2, backoff=timedelta(0), shutdown_timeout=shutdown_timeout
     )
-    consume(orders, config, [os.environ["TOPIC"]], identify=identify)
+    consume(orders, config, os.environ["TOPIC"].split(","), identify=identify)

@@ -64,13 +64,16 @@ async fn main() -> anyhow::Result<()> {
     let mut config = ClientConfig::from_iter(options);
     config.set("group.id", env::var("GROUP")?);
     config.set("bootstrap.servers", env::var("BROKERS")?);
-    let kafka = Kafka::new(&config, [env::var("TOPIC")?])
+    let kafka = Kafka::new(&config, env::var("TOPIC")?.split(','))
         .finish_on_stop(env::var("FINISH_ON_STOP").is_ok())
         .identify(async |message| {
             println!("read {}.", message.id);
             if message.headers["schema"].is_string() {
                 // The file stands for a schema registry, which is down while it is missing.
                 fs::read(env::var("REGISTRY_FILE")?)?;
+            }
+            if message.headers["edit"].is_string() {
+                message.payload = b"2".into();
             }
             Ok(())
         });

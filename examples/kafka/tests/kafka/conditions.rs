@@ -46,7 +46,8 @@ fn send(topic: &mut Topic, id: &str, order: u64) {
 
 fn statuses_after(world: &mut World, messages: i64) -> Vec<String> {
     world.wait("the handler", |world| {
-        let processed = "SELECT count(processed_at) FROM inbox.inbox_claims";
+        let processed =
+            "SELECT count(processed_at) FROM inbox.inbox_claims WHERE idempotence_id ^@ 'evt-'";
         (world.value::<i64>(processed) == messages).then_some(())
     });
     world.value(

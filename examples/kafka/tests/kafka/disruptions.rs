@@ -96,14 +96,15 @@ fn refuses_unsafe_settings(world: &mut World, language: Language) {
     }
 }
 
-/// rdkafka has no calls for ACLs.
 fn change_acls(world: &World, action: &str, resources: &[&str]) {
+    change_acls_of(&world.settings.database, world, action, resources);
+}
+
+/// rdkafka has no calls for ACLs.
+pub fn change_acls_of(name: &str, world: &World, action: &str, resources: &[&str]) {
     let mut script = Command::new(&*PYTHON);
     script.args(["tests/acl.py", &world.settings.brokers, action]);
-    let status = script
-        .arg(&world.settings.database)
-        .args(resources)
-        .status();
+    let status = script.arg(name).args(resources).status();
     assert!(status.unwrap().success());
 }
 

@@ -16,20 +16,20 @@ use crate::{
 
 #[test]
 fn rust() {
-    follow(Language::Rust, "serde_json::Error");
+    follow(Language::Rust, "serde_json::Error", "expected a string");
 }
 
 #[test]
 fn python() {
-    follow(Language::Python, "KeyError");
+    follow(Language::Python, "KeyError", "wrong");
 }
 
 #[test]
 fn node() {
-    follow(Language::Node, "TypeError");
+    follow(Language::Node, "TypeError", "undefined");
 }
 
-fn follow(language: Language, class: &str) {
+fn follow(language: Language, class: &str, text: &str) {
     let _servers = share_servers();
     let world = &mut World::with(&CLUSTER, Some(INBOX_SQL), Example::Edited(language), 0);
     world.settings.variables = vec![("ID_FIELD", "wrong".into())];
@@ -38,6 +38,7 @@ fn follow(language: Language, class: &str) {
 
     world.settings.variables = vec![("LEASE_SECONDS", "2".into())];
     the_recipe_repairs_it(world);
+    the_malformed_record_holds_its_key(world, text);
     a_slow_handler_is_no_stall(world);
     reports_a_call_that_hangs(world);
 }
@@ -45,7 +46,7 @@ fn follow(language: Language, class: &str) {
 fn names_the_bug(world: &mut World, language: Language, class: &str) {
     world
         .topic
-        .send(None, None, Some(r#"{"really": "malformed"}"#));
+        .send(Some(b"held"), None, Some(r#"{"really": "malformed"}"#));
     send(&mut world.topic, "secret", 30);
     world.settle();
     assert_eq!(dead_letters(world), 31);
@@ -108,6 +109,18 @@ fn the_recipe_repairs_it(world: &mut World) {
     );
     world.settle();
     assert_eq!((dead_letters(world), effects(world, "secret")), (2, 30));
+}
+
+/// The recipe has redelivered it, and it still has one dead letter, with the text of its first error.
+fn the_malformed_record_holds_its_key(world: &mut World, text: &str) {
+    let error: String =
+        world.value("SELECT last_error FROM inbox.inbox_messages WHERE context_id = 'held'");
+    assert!(error.contains(text), "{error}");
+    send(&mut world.topic, "held", 1);
+    world.settle();
+    assert_eq!(effects(world, "held"), 0);
+    world.execute("SELECT inbox.inbox_skip(id) FROM inbox.inbox_messages WHERE context_id = 'held' AND status = 'dead'");
+    wait_for_effects(world, "held", 1);
 }
 
 fn a_slow_handler_is_no_stall(world: &mut World) {

@@ -34,6 +34,8 @@ pub enum Example {
     LastRelease(Language),
     /// The program of `docs/sequences.md`.
     Conditions,
+    /// The service in `shop`.
+    Shop,
     Spring,
     /// `tests/broker/spring/Mixed.java`, with these arguments.
     Mixed(Boot, &'static [&'static str]),
@@ -181,7 +183,7 @@ impl Example {
             | Self::Gated(it)
             | Self::Frozen(it)
             | Self::LastRelease(it) => Some(it),
-            Self::Conditions => Some(Language::Rust),
+            Self::Conditions | Self::Shop => Some(Language::Rust),
             Self::Spring | Self::Mixed(..) => None,
         }
     }
@@ -208,6 +210,7 @@ impl Example {
             Self::Frozen(Rust) => rust(env!("CARGO_BIN_EXE_frozen-service")),
             Self::LastRelease(Rust) => vec![last_release("rust")],
             Self::Conditions => rust(env!("CARGO_BIN_EXE_service-with-conditions")),
+            Self::Shop => rust(env!("CARGO_BIN_EXE_shop")),
             Self::Guide(Python) => python(&format!("{GUIDES}/python")),
             Self::Bulk(Python) => python(&format!("{GUIDES}/python-bulk")),
             Self::Edited(Python) => python(EDITED),
@@ -325,6 +328,10 @@ impl Instance {
 
     pub fn wait(&mut self) -> ExitStatus {
         wait_for("an instance to stop", || self.process.try_wait().unwrap())
+    }
+
+    pub fn has_ended(&mut self) -> bool {
+        self.process.try_wait().unwrap().is_some()
     }
 
     pub fn assert_alive(&mut self) {

@@ -13,6 +13,7 @@ mod guides;
 mod identify;
 mod inputs;
 mod instance;
+mod library;
 mod mistakes;
 mod mix;
 #[cfg(feature = "oauth")]
@@ -21,6 +22,7 @@ mod offsets;
 mod reading_on;
 mod report;
 mod rollout;
+mod shop;
 mod subscriptions;
 mod three_brokers;
 mod topic;
@@ -152,22 +154,23 @@ fn odd_records(world: &mut World) {
         r#"SELECT ARRAY(SELECT concat_ws(': ', message_id, order_id) FROM reservation ORDER BY message_id COLLATE "C")"#,
     );
     let expected = [
-        "after no id: ann",
         r"binary key: \xff01",
         "empty key",
         r"key with NUL: \x0001",
         "no key",
     ];
     assert_eq!(effects, expected);
-    // A retry continues the trace that the stored headers name.
+    // A retry continues the trace that the stored headers name, and has the record's timestamp.
     let stored: Vec<String> = world.value(&format!(
         r#"SELECT ARRAY(
                SELECT concat_ws(' ', split_part(m.idempotence_id, ':', 1), v.status, m.attempts) COLLATE "C"
                FROM inbox.inbox_messages v JOIN inbox.sequenced_message m USING (id)
                WHERE m.headers ->> 'traceparent' = '{TRACEPARENT}'
+                 AND to_timestamp((m.headers ->> 'kafka_timestamp')::bigint / 1000) BETWEEN now() - '1 h'::interval AND now()
                  AND m.headers ->> 'kafka_record' ~ '^test_\d+-\d+@\d+$' ORDER BY 1)"#,
     ));
     let expected = [
+        "after no id waiting 0",
         "after unparsable waiting 0",
         "invalid dead 1",
         "invalid dead 1",

@@ -118,18 +118,21 @@ fn names_a_missing_topic(world: &mut World, language: Language) {
     wait_for_effects(world, "late", 20);
 }
 
-/// The record waits through all three mistakes.
+/// The first mistake ends the loop, and the record waits through all three.
 fn says_what_to_do_about_the_inbox(world: &mut World) {
     world.execute("SELECT inbox.inbox_reset()");
     world.execute("SELECT inbox.inbox_drop_sequence('orders')");
     send(&mut world.topic, "kept", 1);
-    world.wait_for_log("declare the consumer's sequence, or drop the context", 1);
+    let mut ended = world.instances.remove(0);
+    assert!(!ended.wait().success());
+    assert!(["declare", "identify"].map(|it| ended.log().contains(it)) == [true; 2]);
 
     // A stream without types uses its own name as the type.
     world.execute(
         r#"SELECT inbox.inbox_declare_sequence('other', ordering => 'arrival', messages => '[{"type": "orders"}]');
            SELECT inbox.inbox_declare_sequence('orders', ordering => 'position')"#,
     );
+    world.start_instance();
     world.wait_for_log("belongs to another sequence", 1);
 
     faults::set_read_only(world, true);

@@ -26,15 +26,12 @@ fn node() {
 }
 
 #[test]
-fn node_reads_all_of_a_topic_that_was_created_again() {
+fn spring_reads_all_of_a_topic_that_was_created_again() {
     let _servers = share_servers();
-    let world = &mut with_committed_offsets(Language::Node);
-    for fallback in ["earliest", "latest"] {
-        set_fallback(world, Language::Node, fallback);
-        world.start_instance();
-        create_again_during_a_poll(world);
-        assert!(world.instances.remove(0).stop().success());
-    }
+    let world = &mut World::start(&CLUSTER, Example::Spring, 1);
+    world.send(60);
+    world.verify();
+    create_again_during_a_poll(world);
 }
 
 fn follow(language: Language) {
@@ -49,12 +46,12 @@ fn follow(language: Language) {
     ends_if_it_may_not_skip(world, language);
     names_the_partitions_that_it_skips_in(world, language);
 
-    // This is what `docs/kafka.md` asks for.
+    create_again_during_a_poll(world);
     assert!(world.instances.remove(0).stop().success());
-    world.topic.create_again();
-    world.send(240);
+
+    set_fallback(world, language, "latest");
     world.start_instance();
-    world.verify();
+    create_again_during_a_poll(world);
 }
 
 /// No instance runs afterwards.
@@ -113,6 +110,8 @@ fn warning(world: &World, language: Language) -> String {
 
 /// The frozen service never finds the topic missing, and has an offset of the old one left to commit. Each partition of
 /// the new one has more records than that of the old one, so that no old offset is out of range.
+///
+/// Some clients learn of the new topic only from their Kafka library's log or internals. This fails if those change.
 fn create_again_during_a_poll(world: &mut World) {
     let mut holder = Session::new(&world.database);
     holder.run("BEGIN; LOCK reservation IN SHARE MODE");
@@ -120,8 +119,9 @@ fn create_again_during_a_poll(world: &mut World) {
     world.wait_until_blocked_by(&holder);
     world.instances[0].signal(Signal::SIGSTOP);
     world.topic.create_again();
-    world.send(2 * world.sent);
+    world.send(2 * world.sent + 60);
     drop(holder);
     world.instances[0].signal(Signal::SIGCONT);
     world.verify();
+    world.wait_for_log("was created again", 1);
 }

@@ -7,7 +7,10 @@ use rdkafka::mocking::{MockCluster, MockCoordinator};
 use serde_json::json;
 
 use super::{Scene, in_languages};
-use crate::topic::Topic;
+use crate::{
+    disruptions::change_acls_of,
+    topic::{End, Topic},
+};
 
 in_languages!(latest_loses_nothing_at_a_restart: rust = Rust, python = Python, node = Node);
 in_languages!(latest_loses_nothing_without_concurrency: rust = Rust, python = Python, node = Node);
@@ -18,6 +21,8 @@ in_languages!(old_records_move_no_offset_after_a_removal: rust = Rust, python = 
 in_languages!(old_records_move_the_offset_after_a_rebalance: rust = Rust, python = Python, node = Node);
 in_languages!(a_partition_returns_with_its_offset: rust = Rust, python = Python);
 in_languages!(a_deleted_topic_leaves_the_other_committing: rust = Rust, python = Python);
+in_languages!(a_refused_topic_leaves_the_other_committing: rust = Rust, python = Python);
+in_languages!(the_offset_passes_the_marker_of_a_transaction: rust = Rust);
 in_languages!(a_slow_key_holds_back_only_its_partition: rust = Rust);
 
 /// The restart comes in the middle of the first records of one partition, and before the first one of another.
@@ -185,11 +190,12 @@ fn a_partition_returns_with_its_offset(scene: &mut Scene) {
     assert_eq!(scene.topic.committed(11), Some(4));
 }
 
-/// In a cooperative group, librdkafka reports the deleted topic's partitions as lost, and the member keeps the others.
-fn a_deleted_topic_leaves_the_other_committing(scene: &mut Scene) {
+/// Starts a member of a cooperative group that reads two topics, and returns the second.
+fn with_second_topic(scene: &mut Scene) -> Topic {
     let name = scene.settings.database.clone();
     let mut retired = Topic::create(&format!("{name}_retired"), &name);
-    scene.settings.topics = format!("^{name}(_retired)?$");
+    scene.settings.topics = format!("{name},{name}_retired");
+    scene.set_option("topic.metadata.refresh.interval.ms", "", "1000");
     scene.set_option(
         "partition.assignment.strategy",
         "protocols",
@@ -199,14 +205,39 @@ fn a_deleted_topic_leaves_the_other_committing(scene: &mut Scene) {
     retired.send_to(0, "b", &[("id", "b-0")], "1");
     scene.start_instance();
     scene.wait_for_effects("a-0 b-0");
+    retired
+}
 
-    retired.delete();
+/// librdkafka reports the deleted topic's partitions as lost, and the member keeps the others.
+fn a_deleted_topic_leaves_the_other_committing(scene: &mut Scene) {
+    with_second_topic(scene).delete();
     // librdkafka queues this error together with the loss, so the next record comes after both.
     scene.wait_for_log("Unknown topic or partition", 1);
+    the_first_topic_commits(scene);
+}
+
+fn a_refused_topic_leaves_the_other_committing(scene: &mut Scene) {
+    let refused = with_second_topic(scene);
+    let name = format!("{}_retired", scene.settings.database);
+    change_acls_of(&name, scene, "deny", &["TOPIC"]);
+    scene.wait("the loss", |_| refused.is_unassigned().then_some(()));
+    the_first_topic_commits(scene);
+}
+
+fn the_first_topic_commits(scene: &mut Scene) {
     scene.send_ids(0, "a-1");
     scene.wait_for_effects("a-0 a-1 b-0");
     scene.stop();
     assert_eq!(scene.topic.committed(0), Some(2));
+}
+
+/// An offset on the marker would become invalid when retention deletes the marker.
+fn the_offset_passes_the_marker_of_a_transaction(scene: &mut Scene) {
+    let plan = [("a-0", End::Commit), ("a-1", End::Abort)];
+    scene.topic.send_in_transactions(b"a", Some("1"), &plan);
+    scene.start_instance();
+    scene.settle();
+    assert_eq!(scene.effects(), "a-0");
 }
 
 fn a_slow_key_holds_back_only_its_partition(scene: &mut Scene) {

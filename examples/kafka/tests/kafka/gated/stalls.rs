@@ -59,7 +59,31 @@ fn a_record_without_an_id_does_not_wait_for_another() {
     }
     scene.send_ids(0, "b-0");
     scene.start_instance();
-    scene.wait_for_effects("b-0");
+    scene.wait_for_rows("inbox.inbox_dead_letters", 2);
+    scene.wait_for_rows("inbox.inbox_messages WHERE status = 'waiting'", 1);
+    assert_eq!(scene.effects(), "");
+}
+
+/// `mistakes` tests a missing sequence with the dispatcher.
+#[test]
+fn a_mistake_that_no_repeat_can_cure_ends_the_loop() {
+    let scene = &mut Scene::new(Language::Rust);
+    scene.set("CONCURRENCY", 1);
+    scene.execute("SELECT inbox.inbox_drop_sequence('orders')");
+    scene.send_ids(0, "a-0");
+    assert!(scene.log_of_failed_run().contains("declare the sequence"));
+
+    scene.execute("SELECT inbox.inbox_declare_sequence('orders', ordering => 'arrival')");
+    scene
+        .topic
+        .send_to(0, "a", &[("id", "a-1"), ("edit", "")], "1");
+    scene.send_ids(0, "a-2");
+    let log = scene.log_of_failed_run();
+    assert!(log.contains("payload") && log.contains("id, context, message_type and position"));
+    assert_eq!(
+        (scene.effects(), scene.topic.committed(0)),
+        ("a-0".into(), Some(1))
+    );
 }
 
 /// The loop goes on looking for a stall until the shutdown timeout, which is another lease.

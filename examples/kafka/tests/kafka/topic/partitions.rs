@@ -6,11 +6,11 @@ use inbox_test_support::wait_for;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer},
-    message::{Header, OwnedHeaders},
+    message::{Header, Headers, Message, OwnedHeaders},
     producer::BaseRecord,
 };
 
-use super::{MOMENT, Topic, settings};
+use super::{MOMENT, PARTITIONS, Topic, settings};
 
 impl Topic {
     pub fn send_to(&mut self, partition: i32, key: &str, headers: &[(&str, &str)], payload: &str) {
@@ -22,6 +22,36 @@ impl Topic {
         let record = record.key(key).payload(payload).headers(headers);
         self.producer.send(record).unwrap();
         self.records += 1;
+    }
+
+    /// Returns this header and the payload of each record, with a space between them.
+    pub fn read_all(&self, header: &str) -> Vec<String> {
+        let count = wait_for("the ends of the partitions", || {
+            (0..PARTITIONS)
+                .map(|it| self.end_of(it).ok())
+                .sum::<Option<i64>>()
+        });
+        let mut starts = self.partitions();
+        starts.set_all_offsets(Offset::Beginning).unwrap();
+        self.observer.assign(&starts).unwrap();
+        let read_one = |_| {
+            let record = wait_for("a record", || self.observer.poll(MOMENT)?.ok());
+            let found = record.headers().unwrap().iter().find(|it| it.key == header);
+            let parts = [found.unwrap().value.unwrap(), record.payload().unwrap()];
+            parts.map(String::from_utf8_lossy).join(" ")
+        };
+        (0..count).map(read_one).collect()
+    }
+
+    /// Returns whether the group is stable, and has given none of its members a partition of this topic.
+    pub fn is_unassigned(&self) -> bool {
+        let list = self.observer.fetch_group_list(Some(&self.group), MOMENT);
+        list.is_ok_and(|list| {
+            let group = &list.groups()[0];
+            let mut assignments = group.members().iter().filter_map(|it| it.assignment());
+            group.state() == "Stable"
+                && !assignments.any(|it| String::from_utf8_lossy(it).contains(&self.name))
+        })
     }
 
     /// Returns `None` if the group has no offset for the partition.

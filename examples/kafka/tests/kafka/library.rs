@@ -1,0 +1,84 @@
+//! The parts of the Rust client's feature `kafka` that need no broker.
+
+use std::{collections::BTreeMap, future::pending};
+
+use sequential_inbox_client::{
+    Inbox, Message, cloudevents,
+    kafka::{ClientConfig, Error, Kafka},
+};
+use serde::Deserialize;
+use serde_json::Value;
+use sqlx::{PgConnection, PgPool};
+
+#[derive(Deserialize)]
+struct Case {
+    name: String,
+    headers: Value,
+    payload: Option<String>,
+    id: Option<String>,
+    attributes: Option<BTreeMap<String, String>>,
+    data: Option<String>,
+    error: Option<String>,
+}
+
+#[tokio::test]
+async fn cloudevents_are_read_as_in_the_other_languages() {
+    let cases = include_str!("../../../../tests/conformance/cloudevents.json");
+    for case in serde_json::from_str::<Vec<Case>>(cases).unwrap() {
+        println!("{}", case.name);
+        let record = match case.payload {
+            Some(payload) => Message::new("topic", "", payload.into_bytes()),
+            None => Message::tombstone("topic", ""),
+        };
+        let record = record.context("key").headers(case.headers);
+        let mut identified = record.clone();
+        let result = cloudevents::identify(&mut identified).await;
+        let event = cloudevents::read(&record);
+        if let Some(word) = case.error {
+            for error in [result.unwrap_err(), event.unwrap_err().into()] {
+                assert!(error.to_string().contains(&word), "{error}");
+            }
+            continue;
+        }
+        result.unwrap();
+        let (event, attributes) = (event.unwrap(), case.attributes.unwrap());
+        assert_eq!(event.attributes, attributes);
+        assert_eq!(
+            event.data.as_deref(),
+            case.data.as_deref().map(str::as_bytes)
+        );
+        let mut expected = record.clone();
+        expected.id = case.id.unwrap().into();
+        expected.message_type = attributes["type"].clone().into();
+        assert_eq!(identified, expected);
+    }
+}
+
+async fn ignore(_: &mut PgConnection, _: &Message<'_>, (): ()) -> anyhow::Result<()> {
+    Ok(())
+}
+
+/// The compiler does most of this test. The configuration names no broker, so each loop ends at once.
+#[tokio::test]
+async fn the_loop_can_be_spawned_with_any_identify() {
+    macro_rules! spawn {
+        ($kafka:expr) => {{
+            let pool = PgPool::connect_lazy("postgres://127.0.0.1/unused").unwrap();
+            let orders = Inbox::new(pool).consumer("orders", ignore, ());
+            let task = tokio::spawn(async move { $kafka.run(&orders, pending::<()>()).await });
+            assert!(matches!(task.await.unwrap(), Err(Error::Kafka(_))));
+        }};
+    }
+    let kafka = || Kafka::new(&ClientConfig::new(), ["orders"]);
+    let (prefix, owned) = ("shop.", String::from("shop."));
+    spawn!(kafka());
+    spawn!(kafka().identify(cloudevents::identify));
+    spawn!(kafka().identify(async move |message| {
+        message.message_type = format!("{prefix}{}", message.message_type).into();
+        Ok(())
+    }));
+    spawn!(kafka().identify(async |message| {
+        message.message_type = format!("{owned}{}", message.message_type).into();
+        Ok(())
+    }));
+}
