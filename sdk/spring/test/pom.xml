@@ -39,6 +39,9 @@
   <build>
     <directory>target/${boot}-${bare}</directory>
     <testSourceDirectory>../src/test/java</testSourceDirectory>
+    <testResources>
+      <testResource><directory>../../../tests/conformance</directory><includes><include>cloudevents.json</include></includes></testResource>
+    </testResources>
     <plugins>
       <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>
       <plugin>

@@ -41,7 +41,9 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
     record Taken(List<Boolean> flags, String place, String lockTimeout) {}
 
     private static final String CANCELLED = "57014";
-    private static final String ISOLATION_IS_FIXED = "25001";
+    /** Without a timeout, a handler may run for so many leases, but at least for {@link #SHORTEST_LIMIT}. */
+    private static final int LEASES_OF_LIMIT = 10;
+    private static final Duration SHORTEST_LIMIT = Duration.ofMinutes(5);
     private static final int FIRST_TRY_SECONDS = 5;
     /** The initial size of a socket's send buffer on Linux. Writing more than this can block. */
     private static final int LARGE_BYTES = 16 * 1024;
@@ -59,6 +61,18 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
 
     Calls(Database database, String consumer, Inbox.Policy policy, Options options) {
         this(database, consumer, policy, options, new Patience(), new Patience());
+    }
+
+    Calls at(Isolation isolation) {
+        var changed = new Options(options.batchSize(), isolation, options.pollInterval(), options.shutdownTimeout());
+        return new Calls(database, consumer, policy, changed, forCalls, forPolls);
+    }
+
+    /** For how long a handler may run. */
+    Duration handlerLimit() {
+        if (policy.timeout() != null) return policy.timeout();
+        var leases = policy.lease().multipliedBy(LEASES_OF_LIMIT);
+        return leases.compareTo(SHORTEST_LIMIT) > 0 ? leases : SHORTEST_LIMIT;
     }
 
     /**
@@ -193,7 +207,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         try {
             return transaction.apply("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ");
         } catch (RuntimeException error) {
-            if (!Errors.hasSqlstate(error, ISOLATION_IS_FIXED)) throw error;
+            if (!Errors.hasSqlstate(error, Errors.ISOLATION_IS_FIXED)) throw error;
             return transaction.apply("");
         }
     }

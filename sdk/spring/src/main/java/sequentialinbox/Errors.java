@@ -19,6 +19,8 @@ import org.springframework.transaction.CannotCreateTransactionException;
 final class Errors {
     static final String READ_ONLY = "25006";
     static final String DISK_FULL = "53100";
+    static final String ISOLATION_IS_FIXED = "25001";
+    static final String UNDECLARED = "42704";
 
     private static final int MOST_FRAMES = 50;
     private static final Set<String> OPTIMISTIC_LOCKS = Set.of(
@@ -149,14 +151,18 @@ final class Errors {
         return text.toString();
     }
 
+    /** Lists the error and its causes with their texts, which can quote the payload. */
+    static String texts(Throwable error) {
+        return chain(error).stream().map(Throwable::toString).collect(Collectors.joining("\ncaused by "));
+    }
+
     /**
      * Returns the text that the inbox stores with a failed message. A list of the causes comes before the stack trace,
      * because the inbox keeps only the start of each earlier error of a message.
      */
     static String report(Throwable error) {
-        var causes = chain(error).stream().map(Throwable::toString).collect(Collectors.joining("\ncaused by "));
         var trace = new StringWriter();
         error.printStackTrace(new PrintWriter(trace));
-        return Texts.clean(causes + "\n\n" + trace);
+        return Texts.clean(texts(error) + "\n\n" + trace);
     }
 }

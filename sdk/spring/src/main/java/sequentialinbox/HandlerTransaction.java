@@ -1,11 +1,13 @@
 package sequentialinbox;
 
+import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.TimeoutException;
+import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
@@ -77,10 +79,15 @@ final class HandlerTransaction implements TransactionSynchronization {
     private Throwable error;
     private int culprit = NOBODY;
     private Unfit suspension;
+    /** The transaction's isolation level, as JDBC numbers them. It is that of DEFAULT until it is known. */
+    private int level;
+    private IsolationRequests.TooWeak tooWeak;
     // With a timeout, the caller's thread watches the handler's thread, and may abandon it. The following fields
     // therefore change only under this object's lock.
     private volatile Step step;
     private volatile boolean isAbandoned;
+    /** The failure of a handler without a timeout that has exceeded the default limit, or null. */
+    private volatile Result expired;
     private Session session;
     private Thread thread;
     private Result result;
@@ -95,6 +102,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         this.deliveries = List.copyOf(deliveries);
         this.spans = spans;
         this.mayWait = mayWait;
+        level = calls.options().isolation().value();
     }
 
     /** Returns the handler's transaction that this thread is in, if any. */
@@ -104,12 +112,24 @@ final class HandlerTransaction implements TransactionSynchronization {
             .filter(HandlerTransaction.class::isInstance).map(HandlerTransaction.class::cast).findAny();
     }
 
-    String consumer() {
-        return calls.consumer();
+    TransactionManager manager() {
+        return transactions.manager();
     }
 
-    int isolation() throws SQLException {
-        return session.isolation();
+    /**
+     * Throws if a method of the handler needs a stricter isolation level than the transaction has. The transaction then
+     * fails with that exception, even if the handler catches it.
+     */
+    void require(Method method, Isolation asked) {
+        if (step == null) return;
+        try {
+            if (level == Isolation.DEFAULT.value()) level = session.isolation();
+        } catch (SQLException aborted) {
+            return; // the method's statements will fail too
+        }
+        if (level >= asked.value()) return;
+        tooWeak = new IsolationRequests.TooWeak(method, asked);
+        throw tooWeak;
     }
 
     /**
@@ -159,6 +179,11 @@ final class HandlerTransaction implements TransactionSynchronization {
         } finally {
             leaveSpan.run();
         }
+        if (expired != null) {
+            Thread.interrupted(); // the interrupt was meant for the handler, and not for its caller
+            return expired;
+        }
+        if (tooWeak != null) return new Result(taken.flags(), false, tooWeak, culprit, false);
         var isCommitted = commit != null && commit.hasSucceeded();
         if (commit != null && !isCommitted && error == null) error = new IllegalStateException(Commit.ROLLBACK_ONLY);
         return new Result(taken.flags(), isCommitted, error, culprit, isOutage());
@@ -189,10 +214,9 @@ final class HandlerTransaction implements TransactionSynchronization {
     private void handleAll(TransactionStatus transaction) {
         try {
             session.limit(null);
-            var level = calls.options().isolation();
             // The level was set by SQL, so Spring does not know it. A transaction manager with
             // validateExistingTransaction needs it to check the methods that join the transaction.
-            if (level != Isolation.DEFAULT) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level.value());
+            if (level != Isolation.DEFAULT.value()) TransactionSynchronizationManager.setCurrentTransactionIsolationLevel(level);
             commit = Commit.register(transactions.manager(), transaction, session, this::limitLastFlush, this::done);
             TransactionSynchronizationManager.registerSynchronization(this);
             for (int i = 0; i < deliveries.size(); i++) {
@@ -217,8 +241,7 @@ final class HandlerTransaction implements TransactionSynchronization {
      * timeout any more. The statements get a deadline on the connection instead.
      */
     private void limitLastFlush() {
-        var timeout = calls.policy().timeout();
-        session.limit(timeout == null ? null : timeout.plus(Session.DEADLINE));
+        session.limit(calls.handlerLimit().plus(Session.DEADLINE));
     }
 
     /**
@@ -226,6 +249,7 @@ final class HandlerTransaction implements TransactionSynchronization {
      * too.
      */
     private void done() {
+        if (tooWeak != null) throw tooWeak;
         try {
             calls.done(session, taken);
         } catch (RuntimeException thrown) {
@@ -248,6 +272,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             session.closeIfInCopy();
             clearInterrupt();
         }
+        if (expired != null) throw new CancellationException();
         if (transaction.isRollbackOnly()) throw new IllegalStateException(Commit.ROLLBACK_ONLY);
         transaction.flush();
         if (!isBatch()) return;
@@ -283,8 +308,8 @@ final class HandlerTransaction implements TransactionSynchronization {
     }
 
     private synchronized Step enter(int index) {
-        if (isAbandoned) throw new CancellationException();
-        var key = running.add(taken.place(), calls, deliveries.get(index).message());
+        if (isAbandoned || expired != null) throw new CancellationException();
+        var key = running.add(taken.place(), calls, deliveries.get(index).message(), () -> expire(index));
         step = new Step(index, Time.now(), LentConnection.lend(transactions.dataSource(), session), key);
         return step;
     }
@@ -323,6 +348,7 @@ final class HandlerTransaction implements TransactionSynchronization {
             while (result == null) {
                 var left = timeout == null ? Long.MAX_VALUE : timeout.toMillis() - handlerMillis();
                 if (step != null && left <= 0) return timeOut(timeout);
+                if (expired != null) return expired;
                 if (owner != null && owner.isCancelled()) {
                     abandon();
                     throw new CancellationException();
@@ -340,14 +366,35 @@ final class HandlerTransaction implements TransactionSynchronization {
     }
 
     private Result timeOut(Duration timeout) {
-        var expiry = new TimeoutException("the handler has exceeded its timeout of " + timeout.toMillis() + " ms");
-        expiry.setStackTrace(thread.getStackTrace());
+        var failure = failureOfStep("the handler has exceeded its timeout of " + timeout.toMillis() + " ms");
         abandon();
+        return failure;
+    }
+
+    /**
+     * Ends a handler that has no timeout, and has exceeded the default limit. It usually runs in its caller's thread, so it
+     * cannot be abandoned: its failure is reported once the closed connection or the interrupt has made it return.
+     */
+    private synchronized void expire(int index) {
+        if (step == null || step.index != index || isAbandoned) return;
+        expired = failureOfStep("the handler has exceeded the default limit of " + calls.handlerLimit().toSeconds()
+            + " seconds: if it needs longer, set the policy's timeout");
+        interrupt();
+    }
+
+    private Result failureOfStep(String reason) {
+        var expiry = new TimeoutException(reason);
+        expiry.setStackTrace(thread.getStackTrace());
         return new Result(taken.flags(), false, expiry, step.index, false);
     }
 
     private void abandon() {
         isAbandoned = true;
+        interrupt();
+    }
+
+    /** Ends the transaction and its statement, and interrupts the handler. */
+    private void interrupt() {
         if (step != null) step.connection.refuseCalls();
         if (session == null) return;
         session.abort();

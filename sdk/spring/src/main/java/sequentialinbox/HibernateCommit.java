@@ -42,6 +42,7 @@ final class HibernateCommit implements TransactionObserver {
                 if (status == Status.STATUS_COMMITTED) onCommitted.run();
             }
         });
+        HibernateTenants.guard(session);
         return new HibernateCommit(session, finish);
     }
 

@@ -74,8 +74,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         /**
          * For a record whose id, context, type or position is elsewhere, such as in its payload. The identifier gets what
          * {@link #ordered} returns. If it throws {@link Permanent}, or an error that {@link #parse} takes for bad content,
-         * or if it returns no id, the message becomes a dead letter with the header {@code identity_error}. After any
-         * other error, this throws, and the record must be repeated.
+         * or if it returns no id, the message becomes a dead letter with the header {@code identity_error}. After bad
+         * content, it keeps the record's key as its context, so that it is not overtaken. After any other error, this
+         * throws, and the record must be repeated.
          */
         public static Message of(ConsumerRecord<byte[], byte[]> record, Identifier identifier) {
             Objects.requireNonNull(identifier, "identifier");
@@ -87,7 +88,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
             } catch (Exception | StackOverflowError error) {
                 var headers = Unidentified.withError(m.headers, identifier, error);
                 // The inbox stores a message without an id as a dead letter.
-                return new Message(null, null, m.payload, null, null, m.key, headers);
+                var context = Payloads.isGivenUp(error) ? null : m.context;
+                return new Message(null, context, m.payload, null, null, m.key, headers);
             }
         }
 
@@ -157,8 +159,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
      * @param backoff the time until the first retry, which doubles with each failure
      * @param lease how long a worker has a stored message to itself. If its process crashes, the message is handed out
      *     again after this time
-     * @param timeout after this time, a handler is interrupted and counts as failed; null means never. With a timeout,
-     *     the handler runs in a thread of its own.
+     * @param timeout after this time, a handler is interrupted and counts as failed. With a timeout, the handler runs
+     *     in a thread of its own. With null, it runs in its caller's thread, for ten leases, but at least five minutes.
      */
     public record Policy(int maxAttempts, Duration backoff, Duration lease, Duration timeout) {
         public static final Policy DEFAULT = new Policy(10, Duration.ofSeconds(10), Duration.ofSeconds(30), null);
@@ -179,12 +181,21 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     /** A handler throws this to dead-letter its message at once. */
     @SuppressWarnings("serial")
     public static class Permanent extends RuntimeException {
+        /** Whether it reports bad content, and not a decision of the application. */
+        boolean isOfParser;
+
         public Permanent(String reason) {
             super(reason);
         }
 
         public Permanent(String reason, Throwable cause) {
             super(reason, cause);
+        }
+
+        static Permanent ofParser(String reason, Throwable cause) {
+            var error = new Permanent(reason, cause);
+            error.isOfParser = true;
+            return error;
         }
     }
 
@@ -205,7 +216,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         public Transactions(DataSource dataSource, ListableBeanFactory beans) {
             runner = new TransactionRunner(TransactionManagers.find(dataSource, beans), dataSource);
-            IsolationWarnings.install(beans);
+            IsolationRequests.install(beans);
         }
     }
 
@@ -224,6 +235,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         database = new Database(jdbc, transactions.runner, schema);
         caller = new CallersTransaction(database);
         lifecycle = new WorkersLifecycle(database);
+        Threads.prepare();
     }
 
     /** Spring calls this for each Inbox that is a bean, also for one that the application has constructed itself. */
@@ -257,6 +269,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     }
 
     private Delivery deliveryOf(Message message) {
+        Listeners.onCall();
         if (!StringUtils.hasLength(message.id())) Unidentified.warnOfMissingId(message.headers());
         return Delivery.of(message, telemetry.headersToStore(message));
     }
@@ -291,8 +304,9 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         }
 
         /**
-         * The isolation level of the handlers' transactions, by default the connection's own. A {@code @Transactional}
-         * method that joins such a transaction cannot change its level.
+         * The isolation level of the handlers' transactions, by default the connection's own. If a
+         * {@code @Transactional} method in a handler asks for a stricter one, that handler is rolled back and repeated,
+         * and the consumer keeps the stricter level.
          */
         public Consumer withIsolation(Isolation isolation) {
             return copy(it -> new Options(it.batchSize(), isolation, it.pollInterval(), it.shutdownTimeout()));

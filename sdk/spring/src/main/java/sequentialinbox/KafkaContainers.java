@@ -1,12 +1,11 @@
 package sequentialinbox;
 
-import static sequentialinbox.Log.log;
-
 import java.lang.reflect.Method;
 import java.util.List;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Future;
 import java.util.stream.Stream;
+import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.core.KotlinDetector;
 import org.springframework.core.annotation.AnnotatedElementUtils;
@@ -20,7 +19,10 @@ import org.springframework.kafka.listener.KafkaListenerErrorHandler;
 import org.springframework.kafka.listener.ManualAckListenerErrorHandler;
 import org.springframework.kafka.listener.adapter.AdapterUtils;
 import org.springframework.kafka.support.Acknowledgment;
+import org.springframework.kafka.support.converter.RecordMessageConverter;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.util.Assert;
+import org.springframework.util.ClassUtils;
 
 /** Makes containers that repeat a record until its listener returns, whatever else the application has configured. */
 final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Object, Object> {
@@ -33,17 +35,29 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
         settings.applyTo(this);
     }
 
+    /** An endpoint gets its converter from a field of the factory, so that field is replaced for the time of the call. */
+    @Override
+    public synchronized ConcurrentMessageListenerContainer<Object, Object> createListenerContainer(KafkaListenerEndpoint endpoint) {
+        var field = new DirectFieldAccessor(this).getPropertyValue("recordMessageConverter"); // it has no getter
+        if (!(field instanceof RecordMessageConverter converter) || methods(endpoint).isEmpty()
+            || methods(endpoint).stream().anyMatch(KafkaConverters::takesPayload)) return super.createListenerContainer(endpoint);
+        setRecordMessageConverter(KafkaConverters.lenient(converter));
+        try {
+            return super.createListenerContainer(endpoint);
+        } finally {
+            setRecordMessageConverter(converter);
+        }
+    }
+
     @Override
     protected ConcurrentMessageListenerContainer<Object, Object> createContainerInstance(KafkaListenerEndpoint endpoint) {
         if (settings.prefersBatches() && takes(endpoint, Iterable.class) && endpoint.getBatchListener() == null) {
             ((MethodKafkaListenerEndpoint<?, ?>) endpoint).setBatchListener(true);
         }
-        var asynchronous = methods(endpoint).stream().filter(KafkaContainers::isAsynchronous).toList();
-        asynchronous.forEach(it -> log.warn(
-            "the listener {}.{} is asynchronous, so an outage can lose its records: let it call the inbox in its own thread,"
-                + " and return void", it.getDeclaringClass().getName(), it.getName()));
-        // Spring cannot repeat the record of an asynchronous listener, so only its own errorHandler can still save that.
-        if (asynchronous.isEmpty() && endpoint instanceof MethodKafkaListenerEndpoint<?, ?> annotated) limitErrorHandler(annotated);
+        if (endpoint instanceof MethodKafkaListenerEndpoint<?, ?> annotated) {
+            refuseAsynchronous(annotated);
+            limitErrorHandler(annotated);
+        }
         var properties = super.createContainerInstance(endpoint).getContainerProperties();
         return new KafkaContainer(getConsumerFactory(), properties, started);
     }
@@ -62,10 +76,16 @@ final class KafkaContainers extends ConcurrentKafkaListenerContainerFactory<Obje
         endpoint.setErrorHandler(limited);
     }
 
-    /**
-     * Spring acknowledges the record of such a listener even if its work fails. It is not refused, because services with
-     * one work for as long as their database does.
-     */
+    /** Spring acknowledges the record of such a listener even if its work fails. */
+    private static void refuseAsynchronous(MethodKafkaListenerEndpoint<?, ?> endpoint) {
+        var isOnClass = AnnotatedElementUtils.hasAnnotation(AopUtils.getTargetClass(endpoint.getBean()), Async.class);
+        for (var listener : methods(endpoint)) {
+            Assert.state(!isOnClass && !isAsynchronous(listener), () -> "the listener "
+                + ClassUtils.getQualifiedMethodName(listener) + " is asynchronous, so an outage would lose its records:"
+                + " let it call the inbox in its own thread, and return void");
+        }
+    }
+
     private static boolean isAsynchronous(Method listener) {
         var result = listener.getReturnType();
         return Future.class.isAssignableFrom(result) || CompletionStage.class.isAssignableFrom(result)

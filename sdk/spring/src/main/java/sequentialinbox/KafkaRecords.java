@@ -22,6 +22,7 @@ final class KafkaRecords {
         record.headers().forEach(it -> headers.put(it.key(), it.value() == null ? null : Texts.key(it.value())));
         // This header tells an operator where a dead letter came from.
         headers.put("kafka_record", record.topic() + "-" + record.partition() + "@" + record.offset());
+        headers.compute("kafka_timestamp", (name, ofProducer) -> record.timestamp() < 0 ? null : Long.toString(record.timestamp()));
         var context = key != null && key.length > 0 ? Texts.key(key) : null;
         return new Fields(headers.get(idHeader), context, bytes(record.value()), key, Headers.write(headers));
     }
@@ -32,6 +33,6 @@ final class KafkaRecords {
      */
     private static byte[] bytes(Object field) {
         if (field == null || field instanceof byte[]) return (byte[]) field;
-        throw new Listeners.Stop("the record has a " + field.getClass().getName() + " instead of bytes", null);
+        throw Listeners.Stop.ofWrongFactory("the record has a " + field.getClass().getName() + " instead of bytes", null);
     }
 }

@@ -5,7 +5,6 @@ import org.aopalliance.intercept.MethodInvocation;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.common.errors.RebalanceInProgressException;
-import org.springframework.aop.framework.ProxyFactory;
 
 /**
  * Wraps a Kafka consumer, and seeks back to the records that Spring Kafka would lose in this race:
@@ -23,15 +22,8 @@ final class KafkaRewind implements MethodInterceptor {
     /** The records of the first poll after a deferred commit, until the next commit or poll. */
     private ConsumerRecords<?, ?> atRisk = ConsumerRecords.empty();
 
-    private KafkaRewind(Consumer<?, ?> consumer) {
+    KafkaRewind(Consumer<?, ?> consumer) {
         this.consumer = consumer;
-    }
-
-    @SuppressWarnings("unchecked")
-    static Consumer<Object, Object> around(Consumer<Object, Object> consumer) {
-        var proxies = new ProxyFactory(consumer);
-        proxies.addAdvice(new KafkaRewind(consumer));
-        return (Consumer<Object, Object>) proxies.getProxy(consumer.getClass().getClassLoader());
     }
 
     @Override

@@ -3,7 +3,9 @@ package sequentialinbox;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
+import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.PropertyAccessor;
@@ -14,6 +16,7 @@ import org.springframework.kafka.config.AbstractKafkaListenerContainerFactory;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.config.ContainerCustomizer;
 import org.springframework.kafka.core.ConsumerFactory;
+import org.springframework.kafka.core.ConsumerPostProcessor;
 import org.springframework.kafka.core.DefaultKafkaConsumerFactory;
 import org.springframework.kafka.listener.BatchInterceptor;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
@@ -120,9 +123,22 @@ final class KafkaSettings {
         // Micrometer's listener, which is among those copied below, tags the consumers' metrics with this name.
         ours.setBeanName("inboxConsumers");
         theirs.getListeners().forEach(ours::addListener);
-        theirs.getPostProcessors().forEach(ours::addPostProcessor);
-        ours.addPostProcessor(KafkaRewind::around);
+        var postProcessors = List.copyOf(theirs.getPostProcessors());
+        ours.addPostProcessor(it -> guarded(it, postProcessors));
         return ours;
+    }
+
+    /** Applies the application's post-processors, and then wraps the consumer, so that its offsets skip no record. */
+    @SuppressWarnings("unchecked")
+    private static Consumer<Object, Object> guarded(
+            Consumer<Object, Object> unwrapped, List<ConsumerPostProcessor<Object, Object>> postProcessors) {
+        var consumer = unwrapped;
+        for (var postProcessor : postProcessors) consumer = postProcessor.apply(consumer);
+        var proxies = new ProxyFactory(consumer);
+        proxies.addAdvice(new KafkaRewind(consumer));
+        proxies.addAdvice(new KafkaMarkers(consumer));
+        proxies.addAdvice(new KafkaNewTopics(consumer, KafkaNewTopics.metadataOf(unwrapped)));
+        return (Consumer<Object, Object>) proxies.getProxy(consumer.getClass().getClassLoader());
     }
 
     /**

@@ -18,8 +18,12 @@ final class Listeners {
      */
     @SuppressWarnings("serial")
     static final class Stop extends Error {
-        Stop(String reason, Throwable cause) {
-            super(reason + ": give the listener containerFactory = \"inboxListeners\" or \"inboxBatchListeners\"", cause);
+        private Stop(String reason, Throwable cause) {
+            super(reason, cause);
+        }
+
+        static Stop ofWrongFactory(String reason, Throwable cause) {
+            return new Stop(reason + ": give the listener containerFactory = \"inboxListeners\" or \"inboxBatchListeners\"", cause);
         }
     }
 
@@ -31,12 +35,25 @@ final class Listeners {
      * starter's factories, or {@link #withoutSkipping}.
      */
     private static final ThreadLocal<Boolean> IS_REPEATED = ThreadLocal.withInitial(() -> false);
+    private static final ThreadLocal<Runnable> AT_NEXT_CALL = new ThreadLocal<>();
 
     private volatile boolean isStopping;
     private volatile boolean isClosed;
 
     static void setRepeated(boolean isRepeated) {
         IS_REPEATED.set(isRepeated);
+    }
+
+    /** Runs the action if this thread passes a message to the inbox. It replaces the thread's earlier action. */
+    static void atNextCall(Runnable action) {
+        AT_NEXT_CALL.set(action);
+    }
+
+    static void onCall() {
+        var action = AT_NEXT_CALL.get();
+        if (action == null) return;
+        AT_NEXT_CALL.remove();
+        action.run();
     }
 
     /** Whether this thread runs a Kafka listener whose container may skip the record after an exception. */
@@ -75,7 +92,8 @@ final class Listeners {
                 } catch (RuntimeException error) {
                     var reason = "message " + id + " is not stored after " + Errors.describe(error);
                     if (isKafkaListener()) {
-                        if (isStopping || isInterrupted) throw new Stop(reason, null);
+                        if (Errors.hasSqlstate(error, Errors.UNDECLARED)) throw new Stop(reason + Advice.about(error), null);
+                        if (isStopping || isInterrupted) throw Stop.ofWrongFactory(reason, null);
                     } else if (isClosed || !isRabbitListener()) {
                         // While RabbitMQ's channel is open, nothing is safe to throw: Spring Boot's retry rejects the
                         // message after any exception, and an Error ends the JVM. Closing the channel requeues it.

@@ -44,7 +44,7 @@ final class Payloads {
             throw decision;
         } catch (Exception error) {
             if (payload == null) return null;
-            if (isPermanent(error)) throw new Inbox.Permanent("cannot parse the payload", error);
+            if (isPermanent(error)) throw Inbox.Permanent.ofParser("cannot parse the payload", error);
             throw new IllegalStateException("the parser has failed", error);
         }
     }
@@ -58,6 +58,11 @@ final class Payloads {
         var chain = Errors.chain(error);
         return Errors.decision(error).map(Inbox.Permanent.class::isInstance).orElseGet(
             () -> chain.stream().anyMatch(Payloads::isBadContent) && chain.stream().noneMatch(Payloads::isOutage));
+    }
+
+    /** Whether the application itself has thrown Permanent. */
+    static boolean isGivenUp(Throwable error) {
+        return Errors.decision(error).orElse(null) instanceof Inbox.Permanent permanent && !permanent.isOfParser;
     }
 
     /** Kafka's SerializationException counts only without a cause. If it has one, that cause decides. */

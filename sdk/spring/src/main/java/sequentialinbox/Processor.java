@@ -3,6 +3,7 @@ package sequentialinbox;
 import static sequentialinbox.Log.log;
 
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.springframework.util.ReflectionUtils;
@@ -29,6 +30,8 @@ final class Processor {
     private final RunningHandlers running;
     private final Telemetry telemetry;
     private final AtomicBoolean hasWarnedOfBatches = new AtomicBoolean();
+    /** The calls for the handlers' transactions, at the strictest isolation level that a handler has asked for. */
+    private volatile Calls strictest;
     private volatile long shortDelaysEndAt = Long.MIN_VALUE;
 
     Processor(Calls calls, Inbox.Handler handler, RunningHandlers running, Telemetry telemetry) {
@@ -36,6 +39,7 @@ final class Processor {
         this.handler = handler;
         this.running = running;
         this.telemetry = telemetry;
+        strictest = calls;
     }
 
     Calls calls() {
@@ -98,6 +102,9 @@ final class Processor {
         Result result = null;
         try {
             result = transact(deliveries, spans, owner, false);
+            if (result.hasFailed() && log.isDebugEnabled()) {
+                log.debug("{}: the error of a batch was {}", calls.consumer(), Errors.texts(result.error()));
+            }
             return result;
         } finally {
             for (int i = 0; i < spans.size(); i++) {
@@ -117,12 +124,29 @@ final class Processor {
     }
 
     private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
-        var result = new HandlerTransaction(calls, handler, running, deliveries, spans, mayWait).run(owner);
+        var result = new HandlerTransaction(strictest, handler, running, deliveries, spans, mayWait).run(owner);
+        // Each round has a stricter level, and PostgreSQL has three.
+        while (result.error() instanceof IsolationRequests.TooWeak request) {
+            result = new HandlerTransaction(calls.at(request.asked), handler, running, deliveries, spans, mayWait).run(owner);
+            if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Errors.ISOLATION_IS_FIXED)) {
+                var error = new IllegalStateException("the DataSource begins each transaction with a query, so only it can"
+                    + " set the isolation level", request);
+                return new Result(Collections.nCopies(deliveries.size(), true), false, error, HandlerTransaction.NOBODY, false);
+            }
+            if (!result.taken().isEmpty()) keepLevel(request);
+        }
         if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
         }
         return result;
+    }
+
+    /** Spares the consumer's later handlers a call that is rolled back. */
+    private synchronized void keepLevel(IsolationRequests.TooWeak request) {
+        if (strictest.options().isolation().value() >= request.asked.value()) return;
+        strictest = calls.at(request.asked);
+        log.info("{}: {}, which the consumer uses from now on", calls.consumer(), request.getMessage());
     }
 
     /**
@@ -165,6 +189,9 @@ final class Processor {
         } finally {
             log.warn("{}: message {} failed with {}: {}", calls.consumer(), delivery.message().id(),
                 Errors.describe(error), outcome == null ? "not recorded" : outcome);
+            if (log.isDebugEnabled()) {
+                log.debug("{}: the error of message {} was {}", calls.consumer(), delivery.message().id(), Errors.texts(error));
+            }
         }
     }
 

@@ -2,10 +2,14 @@ package sequentialinbox;
 
 import static sequentialinbox.Log.log;
 
+import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import org.apache.kafka.clients.consumer.Consumer;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.OffsetOutOfRangeException;
+import org.apache.kafka.common.TopicPartition;
 import org.springframework.kafka.KafkaException;
 import org.springframework.kafka.listener.CommonContainerStoppingErrorHandler;
 import org.springframework.kafka.listener.DefaultErrorHandler;
@@ -15,7 +19,7 @@ import org.springframework.util.backoff.FixedBackOff;
 
 /**
  * The error handler of the starter's Kafka containers. After any exception of a listener, it repeats the records every
- * second, and never skips one.
+ * second, and never skips one. It stops the container if no repeat can help until somebody changes the service.
  */
 final class RepeatForever extends DefaultErrorHandler {
     private static final long PAUSE_MILLIS = 1000;
@@ -27,6 +31,13 @@ final class RepeatForever extends DefaultErrorHandler {
             record.topic(), record.partition(), record.offset(), attempt, describe(error)));
     }
 
+    @Override
+    public void handleRemaining(
+            Exception error, List<ConsumerRecord<?, ?>> records, Consumer<?, ?> consumer, MessageListenerContainer container) {
+        stopIfUndeclared(error, records, consumer, container);
+        super.handleRemaining(error, records, consumer, container);
+    }
+
     /**
      * Repeats all records of a batch listener's poll. For a BatchListenerFailedException, Spring would instead commit
      * the offsets before the record that the exception names, although their transaction may have been rolled back.
@@ -35,12 +46,9 @@ final class RepeatForever extends DefaultErrorHandler {
     public void handleBatch(
             Exception error, ConsumerRecords<?, ?> records, Consumer<?, ?> consumer, MessageListenerContainer container,
             Runnable invokeListener) {
-        for (var partition : records.partitions()) {
-            var ofPartition = records.records(partition);
-            if (ofPartition.isEmpty() || !consumer.assignment().contains(partition)) continue;
-            consumer.seek(partition, ofPartition.get(0).offset());
-            log.warn("{} will be repeated from offset {}: {}", partition, ofPartition.get(0).offset(), describe(error));
-        }
+        stopIfUndeclared(error, records, consumer, container);
+        rewind(records, consumer).forEach((partition, offset) ->
+            log.warn("{} will be repeated from offset {}: {}", partition, offset, describe(error)));
         pause(container);
         // If this returned, the container would commit their offsets.
         throw new KafkaException("the records will be repeated", KafkaException.Level.DEBUG, null);
@@ -61,6 +69,27 @@ final class RepeatForever extends DefaultErrorHandler {
             pause(container);
             super.handleOtherException(error, consumer, container, isBatch);
         }
+    }
+
+    /** Throws if it stops the container, so that the records are not acknowledged. */
+    private static void stopIfUndeclared(
+            Exception error, Iterable<? extends ConsumerRecord<?, ?>> records, Consumer<?, ?> consumer,
+            MessageListenerContainer container) {
+        if (!Unstored.lacksSequence(error)) return;
+        // Another thread stops the container, so this one may poll once more.
+        var offsets = rewind(records, consumer);
+        log.error("the listener stops at the offsets {}, because a record has a context, but no sequence{}",
+            offsets, Unstored.advice(error));
+        new CommonContainerStoppingErrorHandler().handleOtherException(error, consumer, container, false);
+    }
+
+    /** Seeks to the first of these records in each partition, and returns those offsets. */
+    private static Map<TopicPartition, Long> rewind(Iterable<? extends ConsumerRecord<?, ?>> records, Consumer<?, ?> consumer) {
+        var offsets = new HashMap<TopicPartition, Long>();
+        records.forEach(it -> offsets.putIfAbsent(new TopicPartition(it.topic(), it.partition()), it.offset()));
+        offsets.keySet().retainAll(consumer.assignment());
+        offsets.forEach(consumer::seek);
+        return offsets;
     }
 
     private static String describe(Exception error) {

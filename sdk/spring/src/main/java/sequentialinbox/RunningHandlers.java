@@ -3,17 +3,18 @@ package sequentialinbox;
 import static java.util.concurrent.TimeUnit.SECONDS;
 import static sequentialinbox.Log.log;
 
-import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.atomic.AtomicBoolean;
 import sequentialinbox.Inbox.Message;
 
 /**
  * The messages whose handlers are running in this process (W21). If the server ends a handler's session, the handler
  * can go on running while the inbox hands out its message again. If that message were started again each time, one
- * handler that hangs would come to occupy every worker. This class also logs each handler that outlives its lease.
+ * handler that hangs would come to occupy every worker. This class also logs each handler that outlives its lease,
+ * and ends each that has no timeout at the default limit.
  */
 final class RunningHandlers {
     /**
@@ -22,23 +23,21 @@ final class RunningHandlers {
      */
     record Key(String place, String consumer, String type, String id) {}
 
-    private record Run(Thread thread, long startedAt, Duration lease, boolean isReported) {
-        boolean isOverdue() {
-            return Time.since(startedAt) > lease.toMillis();
-        }
-
-        Run reported() {
-            return new Run(thread, startedAt, lease, true);
-        }
-    }
+    private record Run(Thread thread, long startedAt, Calls calls, Runnable expire, AtomicBoolean isReported,
+        AtomicBoolean hasExpired) {}
 
     private final Map<Key, Run> runs = new ConcurrentHashMap<>();
     private ScheduledExecutorService watch;
 
-    /** Notes that this thread begins to handle the message. Throws if an earlier attempt at it is still running. */
-    Key add(String place, Calls calls, Message message) {
+    /**
+     * Notes that this thread begins to handle the message. Throws if an earlier attempt at it is still running.
+     *
+     * @param expire ends the handler at the default limit
+     */
+    Key add(String place, Calls calls, Message message, Runnable expire) {
         var key = new Key(place, calls.consumer(), message.type(), message.id());
-        var earlier = runs.putIfAbsent(key, new Run(Thread.currentThread(), Time.now(), calls.policy().lease(), false));
+        var run = new Run(Thread.currentThread(), Time.now(), calls, expire, new AtomicBoolean(), new AtomicBoolean());
+        var earlier = runs.putIfAbsent(key, run);
         if (earlier == null) return key;
         var error = new IllegalStateException(
             "the handler of an earlier attempt is still running in the thread " + earlier.thread.getName());
@@ -53,7 +52,7 @@ final class RunningHandlers {
     synchronized void startWatching() {
         if (watch != null) return;
         watch = Executors.newSingleThreadScheduledExecutor(Threads.daemons("inbox-leases-"));
-        var unused = watch.scheduleWithFixedDelay(this::reportOverdue, 1, 1, SECONDS);
+        var unused = watch.scheduleWithFixedDelay(() -> check(Time.now()), 1, 1, SECONDS);
     }
 
     synchronized void stopWatching() {
@@ -61,11 +60,18 @@ final class RunningHandlers {
         watch = null;
     }
 
-    private void reportOverdue() {
+    void check(long now) {
         runs.forEach((key, run) -> {
-            if (run.isReported || !run.isOverdue() || !runs.replace(key, run, run.reported())) return;
-            log.warn("{}: the handler of message {} has outlived its lease in the thread {}",
-                key.consumer, key.id, run.thread.getName());
+            var millis = now - run.startedAt;
+            var policy = run.calls.policy();
+            if (millis > policy.lease().toMillis() && !run.isReported.getAndSet(true)) {
+                log.warn("{}: the handler of message {} has outlived its lease in the thread {}",
+                    key.consumer, key.id, run.thread.getName());
+            }
+            // A timeout is watched by the handler's caller. Ending a transaction can block if its server has vanished.
+            if (policy.timeout() == null && millis > run.calls.handlerLimit().toMillis() && !run.hasExpired.getAndSet(true)) {
+                Threads.POOL.execute(run.expire);
+            }
         });
     }
 }

@@ -1,5 +1,6 @@
 package sequentialinbox;
 
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadFactory;
@@ -9,9 +10,21 @@ import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
  * Daemon threads, which do not keep the JVM alive, because a handler that was abandoned at its timeout may never end.
  */
 final class Threads {
-    static final Executor POOL = Executors.newCachedThreadPool(daemons("inbox-handler-"));
+    private static final ThreadFactory HANDLERS = daemons("inbox-handler-");
+    /**
+     * Creates the pool's threads. If a caller created one, it would keep that caller's InheritableThreadLocal values, such
+     * as a tenant, for the handlers of all later callers.
+     */
+    private static final Executor PARENT = Executors.newSingleThreadExecutor(daemons("inbox-threads-"));
+    static final Executor POOL =
+        Executors.newCachedThreadPool(task -> CompletableFuture.supplyAsync(() -> HANDLERS.newThread(task), PARENT).join());
 
     private Threads() {}
+
+    /** Starts the parent thread, so that handlers inherit the values of the application's start, as the workers do. */
+    static void prepare() {
+        PARENT.execute(() -> {});
+    }
 
     static ThreadFactory daemons(String prefix) {
         var threads = new CustomizableThreadFactory(prefix);

@@ -12,7 +12,9 @@ import java.util.concurrent.ConcurrentHashMap;
 final class Unidentified {
     private static final String RECORD = "kafka_record";
     private static final String ERROR = "identity_error";
+    private static final String ERROR_TEXT = "identity_error_text";
     private static final String NO_ID = "no id";
+    private static final int MAX_TEXT_LENGTH = 2000;
 
     /** A bug fails for each record, so the log has only one stack trace for each function and kind of error. */
     private static final Set<String> TRACED = ConcurrentHashMap.newKeySet();
@@ -27,9 +29,9 @@ final class Unidentified {
     }
 
     /**
-     * Returns the headers of a record whose content the function has refused. They get only the error's classes: the inbox
-     * recognizes a message without an id by its headers, and the error's text may differ at a redelivery. After any other
-     * error this throws, so that the record is repeated.
+     * Returns the headers of a record whose content the function has refused. The inbox recognizes a message without an
+     * id by its headers. The error's text may differ at a redelivery, so it has a header of its own, which the inbox moves
+     * to last_error. After any other error this throws, so that the record is repeated.
      */
     static String withError(String recordHeaders, Inbox.Identifier function, Throwable error) {
         var headers = Headers.read(recordHeaders);
@@ -39,12 +41,17 @@ final class Unidentified {
         if (!Payloads.isPermanent(error)) {
             log.warn("the function of Message.of has failed for the record {} with {}{}", record, kind, trace);
             var reason = "cannot identify the record " + record;
-            if (Listeners.wouldKafkaSkip()) throw new Listeners.Stop(reason, error);
+            if (Listeners.wouldKafkaSkip()) throw Listeners.Stop.ofWrongFactory(reason, error);
             throw Unstored.note(new IllegalStateException(reason, error), "");
         }
         log.warn("the function of Message.of has refused the record {} with {}{}", record, kind, trace);
         headers.put(ERROR, kind);
+        headers.put(ERROR_TEXT, shorten(Texts.ascii(Texts.clean(shorten(Errors.texts(error))))));
         return Headers.write(headers);
+    }
+
+    private static String shorten(String text) {
+        return text.substring(0, Math.min(text.length(), MAX_TEXT_LENGTH));
     }
 
     /**

@@ -72,6 +72,11 @@ final class Unstored {
         return error instanceof SQLException sql && sql.getSQLState() == null && "Connection is closed".equals(sql.getMessage());
     }
 
+    /** Whether the inbox has refused a message with a context, because its consumer has no declared sequence. */
+    static boolean lacksSequence(Throwable error) {
+        return Errors.chain(error).stream().anyMatch(it -> THROWN.containsKey(it) && Errors.hasSqlstate(it, Errors.UNDECLARED));
+    }
+
     /** Returns the end of a line for the log. It is empty for a listener's own SQL, which the advice would not fit. */
     static String advice(Throwable error) {
         return Errors.chain(error).stream().map(THROWN::get).filter(Objects::nonNull).findFirst().orElse("");

@@ -33,7 +33,7 @@ class JpaTest extends WithApplication {
     static class Warehouse {
         @PersistenceContext EntityManager jpa;
 
-        @Transactional(isolation = Isolation.SERIALIZABLE)
+        @Transactional
         public void reserve(int sku) {
             jpa.find(Stock.class, sku).available--;
         }
@@ -64,7 +64,6 @@ class JpaTest extends WithApplication {
         });
         assertEquals(List.of(0, 0), attempts);
         assertEquals(8, jdbc.queryForObject("SELECT available FROM stock", Integer.class));
-        assertEquals(1, countLog("Warehouse.reserve asks for the isolation level SERIALIZABLE"));
     }
 
     /** Hibernate increments the version just before the commit, and only if the entity is still in its session. */

@@ -57,11 +57,6 @@ class KafkaErrorHandlerTest extends WithApplication {
             body.accept(record);
             acknowledgment.acknowledge();
         }
-
-        @KafkaListener(topics = "future", containerFactory = "inboxListeners", errorHandler = "drop")
-        CompletableFuture<Void> listenAsynchronously(ConsumerRecord<byte[], byte[]> record) {
-            return CompletableFuture.runAsync(() -> body.accept(record));
-        }
     }
 
     @KafkaListener(topics = "class", containerFactory = "inboxListeners", errorHandler = "drop")
@@ -164,13 +159,6 @@ class KafkaErrorHandlerTest extends WithApplication {
             consumer.putInTransaction(Message.unordered(record));
             if (record.offset() == 1 && isFirst.getAndSet(false)) loseConnection();
         }));
-    }
-
-    /** Spring would not repeat the record, so an errorHandler that saves it elsewhere must still get it. */
-    @Test
-    void thatOfAnAsynchronousListenerGetsTheInboxsErrors() throws InterruptedException {
-        deliver("future", record -> consumer.process(new Message("id", "undeclared", null)));
-        assertEquals(2, app.getBean(ErrorHandler.class).dropped.size());
     }
 
     /** The handler's own call of the inbox fails too, but the inbox stores that failure with the handler's message. */

@@ -2,15 +2,22 @@ package app;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import ch.qos.logback.classic.Level;
+import ch.qos.logback.classic.Logger;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.CopyOnWriteArraySet;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
-import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
+import org.slf4j.LoggerFactory;
 import org.springframework.kafka.annotation.KafkaHandler;
 import org.springframework.kafka.annotation.KafkaListener;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
@@ -21,7 +28,7 @@ import org.springframework.scheduling.annotation.Async;
 import sequentialinbox.Inbox;
 import sequentialinbox.Inbox.Message;
 
-/** The log names a mistake in a listener, and never quotes a payload. */
+/** The log names a mistake in a listener, and quotes no payload above the debug level. */
 class KafkaLogTest extends WithApplication {
     private static final String PAYLOAD = "secret";
 
@@ -68,61 +75,105 @@ class KafkaLogTest extends WithApplication {
     }
 
     @ParameterizedTest
-    @CsvSource({"inboxListeners, will be repeated after", "inboxBatchListeners, will be repeated from",
-        "kafkaListenerContainerFactory, its listener waits"})
-    void aMissingDeclarationGetsAdvice(String factory, String warning) throws InterruptedException {
+    @ValueSource(strings = {"inboxListeners", "inboxBatchListeners", "kafkaListenerContainerFactory"})
+    void aMissingDeclarationStopsTheListenerAndNamesBothCures(String factory) throws InterruptedException {
         var consumer = inbox.consumer(factory, message -> {});
-        Runnable listener = () -> consumer.process(new Message("id", "order", null));
+        var offsets = new CopyOnWriteArraySet<Long>();
+        MessageListener<Object, Object> listener = record -> {
+            offsets.add(record.offset());
+            try {
+                consumer.process(new Message("id", record.offset() == 0 ? "order" : null, null));
+            } catch (Error stop) {
+                log.add(stop.getMessage()); // Spring logs it
+                throw stop;
+            }
+        };
         var container = app.getBean(factory, ConcurrentKafkaListenerContainerFactory.class).createContainer("events");
         container.setupMessageListener(factory.contains("Batch")
-            ? (BatchMessageListener<?, ?>) records -> listener.run() : (MessageListener<?, ?>) record -> listener.run());
-        app.getBean(MockKafka.class).send("events", "a");
+            ? (BatchMessageListener<Object, Object>) records -> records.forEach(listener::onMessage) : listener);
+        var kafka = app.getBean(MockKafka.class);
+        kafka.send("events", "a", "b");
         container.start();
-        await(() -> countLog(warning) > 0);
-        app.stop(); // ends the wait of a listener that blocks
-        container.stop();
-        assertEquals(countLog(warning), countLog(": declare the consumer's sequence, or drop the context"));
+        await(() -> !container.isRunning() || countLog("will be repeated") + countLog("its listener waits") > 0);
+        assertFalse(container.isInExpectedState());
+        assertTrue(countLog(": declare the consumer's sequence, or drop the context with Message.unordered") > 0);
+        assertEquals(Set.of(0L), offsets);
+        assertTrue(kafka.commits("events").stream().allMatch(it -> it == 0));
     }
 
-    static class Asynchronous {
+    @Test
+    void theTextOfAHandlersErrorIsLoggedOnlyAtTheDebugLevel() {
+        var consumer = inbox.consumer("texts", message -> {
+            throw new IllegalStateException("outer", new ArithmeticException(PAYLOAD));
+        }).withBatchSize(4);
+        consumer.process(message("a"));
+        assertEquals(0, countLog(PAYLOAD));
+        var logger = (Logger) LoggerFactory.getLogger(Inbox.class);
+        logger.setLevel(Level.DEBUG);
+        try {
+            consumer.processBatch(messages("b", "c", "d", "e"));
+        } finally {
+            logger.setLevel(null);
+        }
+        var text = " was java.lang.IllegalStateException: outer\ncaused by java.lang.ArithmeticException: secret";
+        assertEquals(1, countLog("the error of message b" + text));
+        assertTrue(countLog("the error of a batch" + text) > 0);
+    }
+
+    static class WithFuture {
         @KafkaListener(topics = "events", containerFactory = "inboxListeners")
-        CompletableFuture<Void> future(ConsumerRecord<byte[], byte[]> record) {
+        CompletableFuture<Void> listen(ConsumerRecord<byte[], byte[]> record) {
             return CompletableFuture.completedFuture(null);
         }
+    }
 
+    static class WithStage {
         @KafkaListener(topics = "events", containerFactory = "inboxBatchListeners")
-        CompletionStage<Void> stage(List<ConsumerRecord<byte[], byte[]>> records) {
+        CompletionStage<Void> listen(List<ConsumerRecord<byte[], byte[]>> records) {
             return CompletableFuture.completedFuture(null);
         }
+    }
 
+    static class WithAsync {
         @Async
         @KafkaListener(topics = "events", containerFactory = "inboxListeners")
-        void annotated(ConsumerRecord<byte[], byte[]> record) {}
+        void listen(ConsumerRecord<byte[], byte[]> record) {}
+    }
 
+    @Async
+    static class WithAsyncOnClass {
+        @KafkaListener(topics = "events", containerFactory = "inboxListeners")
+        void listen(ConsumerRecord<byte[], byte[]> record) {}
+    }
+
+    @KafkaListener(topics = "events", containerFactory = "inboxListeners")
+    static class WithHandler {
+        @KafkaHandler
+        CompletableFuture<Void> listen(byte[] payload) {
+            return CompletableFuture.completedFuture(null);
+        }
+    }
+
+    static class Harmless {
         @KafkaListener(topics = "events", containerFactory = "inboxListeners")
         String replying(ConsumerRecord<byte[], byte[]> record) {
             return "reply";
         }
-    }
 
-    @KafkaListener(topics = "events", containerFactory = "inboxListeners")
-    static class OnClass {
-        @KafkaHandler
-        CompletableFuture<Void> handler(byte[] payload) {
+        @KafkaListener(topics = "events")
+        CompletableFuture<Void> ofAnotherFactory(String payload) {
             return CompletableFuture.completedFuture(null);
         }
     }
 
-    /** The beans come after the start, because the log is captured only from then on. */
     @Test
-    void anAsynchronousListenerIsNamedButNotRefused() {
-        app.getBeanFactory().createBean(Asynchronous.class);
-        app.getBeanFactory().createBean(OnClass.class);
-        var named = log.stream().map(it -> it.replaceAll("the listener app.KafkaLogTest.(.*) is asynchronous.*", "$1"));
-        assertEquals(List.of("Asynchronous.annotated", "Asynchronous.future", "Asynchronous.stage", "OnClass.handler"),
-            named.sorted().toList());
+    void anAsynchronousListenerIsRefused() {
+        for (var type : List.of(WithFuture.class, WithStage.class, WithAsync.class, WithAsyncOnClass.class, WithHandler.class)) {
+            assertRefused(type.getName() + ".listen is asynchronous", () -> app.getBeanFactory().createBean(type));
+        }
+        app.getBeanFactory().createBean(Harmless.class);
         var containers = app.getBean(KafkaListenerEndpointRegistry.class).getListenerContainers();
-        assertEquals(5, containers.stream().filter(it -> it.isRunning()).count());
+        assertEquals(2, containers.stream().filter(it -> it.isRunning()).count());
     }
 
     private static ConsumerRecord<byte[], byte[]> record(int offset) {

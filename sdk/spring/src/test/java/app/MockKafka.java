@@ -10,16 +10,23 @@ import java.util.Queue;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.LockSupport;
+import org.apache.kafka.clients.Metadata;
 import org.apache.kafka.clients.consumer.Consumer;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.ConsumerRecords;
 import org.apache.kafka.clients.consumer.MockConsumer;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
+import org.apache.kafka.clients.consumer.OffsetCommitCallback;
 import org.apache.kafka.clients.consumer.OffsetResetStrategy;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.errors.InterruptException;
+import org.apache.kafka.common.message.MetadataResponseData;
+import org.apache.kafka.common.requests.MetadataResponse;
+import org.springframework.beans.DirectFieldAccessor;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.kafka.config.AbstractKafkaListenerContainerFactory;
 import org.springframework.kafka.core.ConsumerFactory;
@@ -33,6 +40,9 @@ class MockKafka implements BeanPostProcessor {
     private final Map<String, List<Long>> commits = new ConcurrentHashMap<>();
     private final Map<String, Queue<RuntimeException>> errorsOfPolls = new ConcurrentHashMap<>();
     private final Map<String, Queue<RuntimeException>> errorsOfCommits = new ConcurrentHashMap<>();
+    private final Map<String, Uuid> topicIds = new ConcurrentHashMap<>();
+    private final List<Reader> readers = new CopyOnWriteArrayList<>();
+    private final AtomicLong polls = new AtomicLong();
 
     @Override
     @SuppressWarnings("unchecked")
@@ -58,6 +68,23 @@ class MockKafka implements BeanPostProcessor {
 
     void send(String topic, String... texts) {
         send(topic, Map.of(), texts);
+    }
+
+    /** The end of a transaction takes an offset, but is no record. Here it has no value. */
+    synchronized void sendMarker(String topic) {
+        topics.get(topic).add(new ConsumerRecord<>(topic, 0, topics.get(topic).size(), null, null));
+    }
+
+    /** Replaces the topic by an empty one. Its consumers learn the new id at once. */
+    void createAgain(String topic) {
+        topics.remove(topic);
+        topicIds.remove(topic);
+        readers.forEach(Reader::updateMetadata);
+    }
+
+    void awaitPolls(int count) throws InterruptedException {
+        var target = polls.get() + count;
+        WithDatabase.await(() -> polls.get() >= target);
     }
 
     /** Each of the next polls throws one of them. */
@@ -100,9 +127,23 @@ class MockKafka implements BeanPostProcessor {
         @Override
         public synchronized void subscribe(Collection<String> names, ConsumerRebalanceListener listener) {
             super.subscribe(names, listener);
+            real.subscribe(names);
+            updateMetadata();
+            readers.add(this);
             var partitions = names.stream().map(it -> new TopicPartition(it, 0)).toList();
             partitions.forEach(it -> updateBeginningOffsets(Map.of(it, 0L)));
             schedulePollTask(() -> rebalance(partitions));
+        }
+
+        /** Tells the real consumer the topics' ids, as a broker's answer would. */
+        void updateMetadata() {
+            var answer = new MetadataResponseData();
+            for (var name : subscription()) {
+                var id = topicIds.computeIfAbsent(name, it -> Uuid.randomUuid());
+                answer.topics().add(new MetadataResponseData.MetadataResponseTopic().setName(name).setTopicId(id));
+            }
+            var metadata = (Metadata) new DirectFieldAccessor(real).getPropertyValue("delegate.metadata");
+            metadata.updateWithCurrentRequestVersion(new MetadataResponse(answer, (short) 12), false, System.currentTimeMillis());
         }
 
         @Override
@@ -110,10 +151,17 @@ class MockKafka implements BeanPostProcessor {
             // Like the real consumer's, this exception sets the interrupt flag again.
             if (Thread.interrupted()) throw new InterruptException(new InterruptedException());
             for (var partition : assignment()) throwNext(errorsOfPolls.get(partition.topic()));
-            for (var partition : assignment()) read(partition.topic(), position(partition)).forEach(this::addRecord);
+            polls.incrementAndGet();
+            assignment().forEach(this::fetch);
             var records = super.poll(timeout);
             if (records.isEmpty()) LockSupport.parkNanos(10_000_000);
             return records;
+        }
+
+        private void fetch(TopicPartition partition) {
+            var next = read(partition.topic(), position(partition));
+            if (!next.isEmpty() && next.get(0).value() == null) seek(partition, next.get(0).offset() + 1);
+            next.stream().takeWhile(it -> it.value() != null).forEach(this::addRecord);
         }
 
         /** Its polls are short, and another thread would starve while it waits for this object's lock. */
@@ -123,6 +171,11 @@ class MockKafka implements BeanPostProcessor {
         @Override
         public synchronized void commitSync(Map<TopicPartition, OffsetAndMetadata> offsets, Duration timeout) {
             for (var partition : offsets.keySet()) throwNext(errorsOfCommits.get(partition.topic()));
+            offsets.forEach((partition, next) -> commits(partition.topic()).add(next.offset()));
+        }
+
+        @Override
+        public synchronized void commitAsync(Map<TopicPartition, OffsetAndMetadata> offsets, OffsetCommitCallback callback) {
             offsets.forEach((partition, next) -> commits(partition.topic()).add(next.offset()));
         }
 

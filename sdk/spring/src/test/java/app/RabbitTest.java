@@ -9,6 +9,7 @@ import com.rabbitmq.client.Connection;
 import com.rabbitmq.client.ConnectionFactory;
 import com.rabbitmq.client.Consumer;
 import com.rabbitmq.client.Envelope;
+import com.rabbitmq.client.ShutdownSignalException;
 import java.io.IOException;
 import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.Proxy;
@@ -19,6 +20,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.amqp.core.Message;
 import org.springframework.amqp.rabbit.annotation.RabbitListener;
 import org.springframework.amqp.rabbit.config.ContainerCustomizer;
@@ -36,6 +39,8 @@ class RabbitTest extends WithApplication {
     static class Broker extends ConnectionFactory {
         /** The acknowledgments and rejections that have come on an open channel. */
         final List<String> answers = new CopyOnWriteArrayList<>();
+        /** Whether the subscription was cancelled while its channel was open, which activates the next consumer. */
+        volatile boolean isCancelled;
         private final CompletableFuture<Consumer> consumer = new CompletableFuture<>();
 
         void deliver(int tag) throws IOException {
@@ -50,14 +55,23 @@ class RabbitTest extends WithApplication {
         }
 
         private Channel channel(Connection connection) {
+            var isConsuming = new AtomicBoolean();
             return mock(Channel.class, (proxy, method, arguments) -> {
                 switch (method.getName()) {
                     case "basicConsume" -> {
                         ((Consumer) arguments[arguments.length - 1]).handleConsumeOk("tag");
                         consumer.complete((Consumer) arguments[arguments.length - 1]);
+                        isConsuming.set(true);
                         return "tag";
                     }
-                    case "basicCancel" -> consumer.join().handleCancelOk("tag");
+                    case "close" -> {
+                        var signal = new ShutdownSignalException(false, true, null, proxy);
+                        if (isConsuming.get()) consumer.join().handleShutdownSignal("tag", signal);
+                    }
+                    case "basicCancel" -> {
+                        isCancelled |= ((Channel) proxy).isOpen();
+                        consumer.join().handleCancelOk("tag");
+                    }
                     case "basicAck", "basicNack", "basicReject" -> {
                         if (connection.isOpen() && ((Channel) proxy).isOpen()) answers.add(method.getName() + arguments[0]);
                     }
@@ -73,7 +87,7 @@ class RabbitTest extends WithApplication {
                 switch (method.getName()) {
                     case "equals" -> proxy == arguments[0];
                     case "isOpen" -> isOpen.get();
-                    case "close" -> isOpen.getAndSet(false);
+                    case "close" -> isOpen.getAndSet(false) ? others.invoke(proxy, method, arguments) : null;
                     default -> method.getReturnType() == int.class ? (Object) 1 : others.invoke(proxy, method, arguments);
                 }));
         }
@@ -102,6 +116,7 @@ class RabbitTest extends WithApplication {
     static class Listener {
         final CountDownLatch returned = new CountDownLatch(1);
         volatile boolean setsInterruptFlag;
+        volatile boolean usesInbox = true;
         private final Inbox.Consumer consumer;
 
         Listener(Inbox inbox, JdbcTemplate jdbc) {
@@ -114,7 +129,7 @@ class RabbitTest extends WithApplication {
         @RabbitListener(queues = "orders")
         void listen(Message delivery) {
             try {
-                consumer.process(message(delivery.getMessageProperties().getMessageId()));
+                if (usesInbox) consumer.process(message(delivery.getMessageProperties().getMessageId()));
             } finally {
                 returned.countDown();
             }
@@ -136,6 +151,19 @@ class RabbitTest extends WithApplication {
         await(() -> broker.answers.size() == 3);
         assertEquals(List.of("basicAck1", "basicAck2", "basicAck3"), broker.answers);
         assertEquals(List.of("m1", "m2", "m3"), takeLedger());
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void onlyAListenerOfTheInboxStopsByClosingItsChannel(boolean usesInbox) throws Exception {
+        var broker = app.getBean(Connections.class).broker;
+        app.getBean(Listener.class).usesInbox = usesInbox;
+        broker.deliver(7);
+        await(() -> broker.answers.size() == 1);
+        var registry = app.getBean(RabbitListenerEndpointRegistry.class);
+        ((SimpleMessageListenerContainer) registry.getListenerContainers().iterator().next()).setShutdownTimeout(120_000);
+        registry.stop();
+        assertEquals(!usesInbox, broker.isCancelled);
     }
 
     /** An interrupt stops the container for good. */

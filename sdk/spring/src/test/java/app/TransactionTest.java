@@ -9,6 +9,7 @@ import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.DataAccessException;
@@ -26,6 +27,11 @@ class TransactionTest extends WithApplication {
     static class Service {
         @Transactional(isolation = Isolation.REPEATABLE_READ)
         public void repeatably(Runnable work) {
+            work.run();
+        }
+
+        @Transactional(isolation = Isolation.SERIALIZABLE)
+        public void serializably(Runnable work) {
             work.run();
         }
 
@@ -87,7 +93,6 @@ class TransactionTest extends WithApplication {
         consumer.work(1);
         await(() -> jdbc.queryForObject("SELECT balance = 8 FROM account", Boolean.class));
         assertEquals(List.of(0, 0), seen);
-        assertEquals(0, countLog("isolation level"));
     }
 
     @Test
@@ -102,17 +107,47 @@ class TransactionTest extends WithApplication {
         assertEquals("read committed", jdbc.queryForObject(level, String.class));
     }
 
+    /** Only the first message needs a second call of the handler, which catches the exception of the first one. */
     @Test
-    void aMethodThatDoesNotGetItsIsolationLevelIsLoggedOnce() {
+    void aMethodGetsItsIsolationLevelWithoutUsingAnAttempt() {
         var service = app.getBean(Service.class);
-        service.repeatably(() -> {});
-        inbox.consumer("lax", message -> {
+        var calls = new ArrayList<String>();
+        var consumer = inbox.consumer("asking", message -> {
+            calls.add(message.id() + message.attempts());
+            book("before");
             service.asUsual();
             service.separately();
-            service.repeatably(() -> {});
-        }).processBatch(messages("a", "b"));
-        assertEquals(List.of("lax: app.TransactionTest$Service.repeatably asks for the isolation level REPEATABLE_READ, but"
-            + " the handler's transaction has another: use Consumer.withIsolation"), log);
+            try {
+                service.repeatably(() -> book(jdbc.queryForObject("SHOW transaction_isolation", String.class)));
+            } catch (RuntimeException error) {
+                book("caught");
+            }
+        });
+        assertEquals(List.of(PROCESSED, PROCESSED), consumer.processBatch(messages("a", "b")));
+        assertEquals(List.of("a0", "a0", "b0"), calls);
+        assertEquals(List.of("before", "repeatable read", "before", "repeatable read"), takeLedger());
+    }
+
+    @Test
+    void aMethodsLevelLosesNoUpdate() throws InterruptedException {
+        jdbc.execute("CREATE TABLE counter AS SELECT 0 AS n");
+        var isFirst = new AtomicBoolean(true);
+        var consumer = inbox.consumer("counting", AT_ONCE, message -> app.getBean(Service.class).serializably(() -> {
+            var next = jdbc.queryForObject("SELECT n + 1 FROM counter", Integer.class);
+            if (isFirst.getAndSet(false)) database.jdbc().update("UPDATE counter SET n = n + 1");
+            jdbc.update("UPDATE counter SET n = ?", next);
+        }));
+        assertEquals(RETRY, consumer.process(message("a")));
+        consumer.work(1);
+        await(() -> jdbc.queryForObject("SELECT n = 2 FROM counter", Boolean.class));
+    }
+
+    @Test
+    void aMethodDoesNotWeakenTheLevel() {
+        var consumer = inbox.consumer("stricter", message -> app.getBean(Service.class).repeatably(() ->
+            book(jdbc.queryForObject("SHOW transaction_isolation", String.class)))).withIsolation(Isolation.SERIALIZABLE);
+        assertEquals(PROCESSED, consumer.process(message("a")));
+        assertEquals(List.of("serializable"), takeLedger());
     }
 
     @Test

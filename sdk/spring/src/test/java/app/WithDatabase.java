@@ -45,7 +45,7 @@ abstract class WithDatabase {
 
     /** Auto-configurations of Spring Boot 3 and 4. An application starts much faster without the others. */
     enum Feature {
-        JDBC("Inbox|InboxKafka|DataSource|DataSourceTransactionManager|JdbcTemplate|Transaction|Aop"
+        JDBC("Inbox|InboxKafka|InboxRabbit|DataSource|DataSourceTransactionManager|JdbcTemplate|Transaction|Aop"
             + "|ApplicationAvailability|Lifecycle|PropertyPlaceholder|ConfigurationProperties"),
         JPA("HibernateJpa"),
         KAFKA("Kafka"),

@@ -1,0 +1,115 @@
+package app;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertNull;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static sequentialinbox.Inbox.Outcome.DEAD_LETTER;
+import static sequentialinbox.Inbox.Outcome.NOT_TAKEN;
+import static sequentialinbox.Inbox.Outcome.PROCESSED;
+
+import java.lang.reflect.Type;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.CopyOnWriteArrayList;
+import org.apache.kafka.clients.consumer.ConsumerRecord;
+import org.apache.kafka.common.header.internals.RecordHeaders;
+import org.apache.kafka.common.record.TimestampType;
+import org.junit.jupiter.api.Test;
+import org.springframework.context.annotation.Bean;
+import org.springframework.kafka.annotation.KafkaListener;
+import org.springframework.kafka.support.KafkaHeaders;
+import org.springframework.kafka.support.KafkaNull;
+import org.springframework.kafka.support.converter.MessagingMessageConverter;
+import org.springframework.kafka.support.converter.RecordMessageConverter;
+import org.springframework.messaging.handler.annotation.Header;
+import sequentialinbox.CloudEvents;
+import sequentialinbox.Inbox;
+import sequentialinbox.Inbox.Message;
+
+/** How a record becomes a message. */
+class KafkaRecordsTest extends WithDatabase {
+    @Test
+    void aMessageHasItsRecordsTimestampAndNotAProducersHeader() {
+        var stamped = new ConsumerRecord<byte[], byte[]>(
+            "events", 0, 0, 1234, TimestampType.CREATE_TIME, 0, 0, null, null, new RecordHeaders(), Optional.empty());
+        var unstamped = record("key");
+        for (var it : List.of(stamped, unstamped)) it.headers().add("kafka_timestamp", "forged".getBytes(UTF_8));
+        assertEquals("1234", Message.of(stamped, it -> new Inbox.Identity(it.header("kafka_timestamp"), null, null, null)).id());
+        assertNull(Message.ordered(unstamped).header("kafka_timestamp"));
+    }
+
+    @Test
+    void aRecordWithoutAnIdentityHoldsItsKeyBackUnlessItIsGivenUp() {
+        start();
+        jdbc.queryForList("SELECT mail.inbox_declare_sequence('orders', ordering => 'arrival')");
+        var consumer = inbox.consumer("orders", message -> {});
+        var functions = Map.<String, Inbox.Identifier>of(
+            "no id", it -> new Inbox.Identity(null, it.context(), null, null),
+            "bad content", it -> new Inbox.Identity("id", null, null, Long.valueOf("x")),
+            "parse", it -> it.parse(bytes -> new Inbox.Identity("id", null, null, Long.valueOf("x"))),
+            "no event", CloudEvents::identify,
+            "given up", it -> {
+                throw new Inbox.Permanent("not ours");
+            });
+        functions.forEach((key, function) -> {
+            assertEquals(DEAD_LETTER, consumer.process(Message.of(record(key), function)), key);
+            assertEquals(key.equals("given up") ? PROCESSED : NOT_TAKEN, consumer.process(new Message(key, key, null)), key);
+        });
+    }
+
+    @Test
+    void aDeadLetterHasTheErrorsTextAndIsRecognizedWithAnother() {
+        start();
+        var consumer = inbox.consumer("texts", message -> {});
+        for (var text : List.of("first \u00e4\0" + "x".repeat(3000), "second")) {
+            consumer.process(Message.of(record("key"), it -> {
+                throw new IllegalArgumentException(text);
+            }));
+        }
+        var error = jdbc.queryForObject("SELECT last_error FROM mail.inbox_messages WHERE name = 'texts'", String.class);
+        assertTrue(error.startsWith("java.lang.IllegalArgumentException: first \\u00e4\\ufffdxxx"), error);
+        assertEquals(2000, error.length());
+    }
+
+    /** The application's converter reads numbers. */
+    static class Converting {
+        final List<Object> seen = new CopyOnWriteArrayList<>();
+
+        @Bean
+        static RecordMessageConverter numbers() {
+            return new MessagingMessageConverter() {
+                @Override
+                protected Object extractAndConvertValue(ConsumerRecord<?, ?> record, Type type) {
+                    return record.value() == null ? KafkaNull.INSTANCE : Integer.valueOf(new String((byte[]) record.value(), UTF_8));
+                }
+            };
+        }
+
+        @KafkaListener(topics = "raw", containerFactory = "inboxListeners")
+        void listen(ConsumerRecord<byte[], byte[]> record, @Header(KafkaHeaders.RECEIVED_TOPIC) String topic) {
+            seen.add(topic + " " + new String(record.value(), UTF_8));
+        }
+
+        @KafkaListener(topics = "typed", containerFactory = "inboxListeners")
+        void listen(Integer number) {
+            seen.add(number);
+        }
+    }
+
+    @Test
+    void aConverterCannotRefuseARecordWhosePayloadTheListenerDoesNotTake() throws InterruptedException {
+        start(Feature.KAFKA, MockKafka.class, Converting.class);
+        var kafka = app.getBean(MockKafka.class);
+        kafka.send("raw", "one", "2");
+        await(() -> kafka.commits("raw").contains(2L) || countLog("will be repeated") > 0);
+        kafka.send("typed", "3");
+        kafka.awaitCommit("typed", 1);
+        assertEquals(List.of("raw one", "raw 2", 3), app.getBean(Converting.class).seen);
+    }
+
+    private static ConsumerRecord<byte[], byte[]> record(String key) {
+        return new ConsumerRecord<>("events", 0, 0, key.getBytes(UTF_8), new byte[1]);
+    }
+}
