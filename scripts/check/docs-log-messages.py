@@ -39,7 +39,6 @@ FORWARDERS = {
     "warn(error)",
     "warn(text)",
     "warn(settings, text + detail)",
-    "warnOnce(this.#settings, text)",
     "log(logger, `${name}: ${text}`)",
 }
 

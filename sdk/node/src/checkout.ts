@@ -3,6 +3,7 @@
 import type { Pool, PoolClient } from "pg";
 import { DEADLINE_MS } from "./deadlines.js";
 import { log } from "./log.js";
+import { connect } from "./logins.js";
 import type { Logger } from "./policy.js";
 import { setImmediate, waitAtMost } from "./time.js";
 
@@ -34,7 +35,7 @@ export async function checkOut(pool: Pool, logger: Logger): Promise<PoolClient> 
   // connections as the pool had, we accept the next one.
   for (let older = pool.totalCount; ; older--) {
     const { acquired } = state;
-    const client = await pool.connect();
+    const client = await connect(pool);
     // If the pool has emitted no `acquire`, a test's fixture has replaced connect(), and lent its own connection. We
     // must not close that one.
     if (state.acquired === acquired && (await isInTransaction(client))) {

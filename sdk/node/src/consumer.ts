@@ -7,6 +7,7 @@ import type { Host } from "./dispatcher.js";
 import { mayBeInvalid, wrongType } from "./errors.js";
 import { checkHandler, Runner, type HandlerWithSignal } from "./handler.js";
 import { Inbox } from "./inbox.js";
+import { ListLength } from "./list-length.js";
 import { logLostConnections, warnOfTestPool } from "./log.js";
 import { jobOf, type Delivery, type Job, type Message } from "./message.js";
 import { reserveName } from "./names.js";
@@ -16,7 +17,7 @@ import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings 
 import { Processor, type Outcome } from "./processor.js";
 import { listenForSignals } from "./signals.js";
 import { outsideOfTraces } from "./telemetry.js";
-import type { Database } from "./transaction.js";
+import type { Database, Modes } from "./transaction.js";
 import type { Within } from "./within.js";
 import { Workers } from "./workers.js";
 
@@ -29,6 +30,9 @@ const FIRST_SIZE_OF_WORK = MIN_BATCH - 0.1;
 interface Internals extends Host {
   /** Whether a subclass or a wrapper has replaced processBatch(). */
   readonly overridesProcessBatch: boolean;
+  /** Like put(), but returns whether it has stored a valid message that is new. */
+  store(delivery: Delivery): Promise<boolean>;
+  countTwice: Inbox["countTwice"];
   /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
   cancelCalls(): void;
   /**
@@ -48,9 +52,11 @@ export class Consumer {
       settings: consumer.#settings,
       stalled: consumer.#stalled,
       overridesProcessBatch: consumer.processBatch !== ownProcessBatch,
-      newProcessor: () => consumer.#newProcessor(MIN_BATCH),
+      newProcessor: () => consumer.#newProcessor(MIN_BATCH, { joinsBegin: true }),
       askForFreshPoll: (jobs) => consumer.#workers.forEach((it) => it.askForFreshPoll(jobs)),
       considerWorkers: (outcomes) => consumer.#considerWorkers(outcomes),
+      store: (delivery) => consumer.#store(jobOf(delivery, false)),
+      countTwice: (name, ids) => consumer.#processor.inbox.countTwice(name, ids),
       cancelCalls: () => consumer.#cancelCalls(),
     });
   }
@@ -59,6 +65,7 @@ export class Consumer {
   readonly #settings: Settings;
   readonly #handle: HandlerWithSignal;
   readonly #runner: Runner;
+  readonly #lists: ListLength;
   #processor: Processor;
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
@@ -78,6 +85,7 @@ export class Consumer {
     this.#database = { pool, logger, leaseMs, testPool };
     this.#handle = handle;
     this.#runner = new Runner(handleList ?? ((db, [only], signal) => handle(db, only!, signal)), this.#settings);
+    this.#lists = new ListLength(this.#settings.batchSize);
     this.#processor = this.#newProcessor(MIN_BATCH);
     this.#backpressure = new Backpressure(() => [...this.#workers].some((it) => it.isBusy), this.#settings);
     if (this.#settings.concurrency > 1) limitPool(pool);
@@ -114,14 +122,9 @@ export class Consumer {
    */
   async put(delivery: Delivery, { within }: { within?: Within | undefined } = {}): Promise<void> {
     const job = jobOf(delivery, false);
-    try {
-      const { inbox } = this.#processor;
-      await (within === undefined ? inbox.put(job.args) : inbox.putWithin(within, job.args));
-      for (const workers of this.#workers) workers.wakeForPut();
-    } catch (error) {
-      if (!mayBeInvalid(error) || within !== undefined) throw error;
-      await this.#processor.fail(job, error);
-    }
+    if (within === undefined) return void (await this.#store(job));
+    await this.#processor.inbox.putWithin(within, job.args);
+    this.#wakeForPut();
   }
 
   /** Leases due messages for process(), one of each context. More can be due, even if it returns fewer. */
@@ -173,6 +176,22 @@ export class Consumer {
     });
   }
 
+  async #store(job: Job): Promise<boolean> {
+    try {
+      const isNew = await this.#processor.inbox.put(job.args);
+      this.#wakeForPut();
+      return isNew;
+    } catch (error) {
+      if (!mayBeInvalid(error)) throw error;
+      await this.#processor.fail(job, error);
+      return false;
+    }
+  }
+
+  #wakeForPut(): void {
+    for (const workers of this.#workers) workers.wakeForPut();
+  }
+
   async #poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
     const messages = await this.#processor.inbox.poll(maxMessages, maxPerContext);
     for (const message of messages) this.#polled.add(message);
@@ -203,9 +222,10 @@ export class Consumer {
     return jobOf(delivery, this.#polled.has(delivery));
   }
 
-  #newProcessor(firstSize: number): Processor {
+  #newProcessor(firstSize: number, modes: Pick<Modes, "joinsBegin"> = {}): Processor {
     const inbox = new Inbox(this.#database, this.#settings);
-    return new Processor(inbox, this.#runner, this.#settings, new BatchSize(firstSize, this.#settings.batchSize));
+    const sizes = { batches: new BatchSize(firstSize, this.#settings.batchSize), lists: this.#lists };
+    return new Processor(inbox, this.#runner, this.#settings, sizes, modes);
   }
 
   /**

@@ -12,7 +12,7 @@ import { boundOf, Stall } from "./bounds.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import { Caution, type Running } from "./caution.js";
 import { keysOf, maxTasks, shareSize } from "./concurrency.js";
-import { sqlstateOf } from "./errors.js";
+import { lacksSequence, sqlstateOf } from "./errors.js";
 import type { Offsets, Ticket } from "./kafka-offsets.js";
 import { warn, warnOnce } from "./log.js";
 import { jobOf, payloadBytes, type Delivery, type Job } from "./message.js";
@@ -59,7 +59,7 @@ export class Dispatcher {
   readonly #maxTasks: number;
   readonly #offsets: Offsets;
   readonly #halt: AbortSignal;
-  readonly #warn: (error: unknown) => void;
+  readonly #report: (error: unknown) => void;
   readonly #queue = new Queue<Job, Ticket>();
   /** Those that have jobs. */
   readonly #shares = new Set<Share>();
@@ -91,15 +91,18 @@ export class Dispatcher {
   /** Resolves when all tasks that wait for the workers have done so. */
   #backpressure = Promise.resolve();
 
-  /** After `halt`, no further transaction starts. `warnOfRepeat` logs that messages will be repeated after this error. */
-  constructor(host: Host, offsets: Offsets, halt: AbortSignal, warnOfRepeat: (error: unknown) => void) {
+  /**
+   * After `halt`, no further transaction starts. `report` logs that messages will be repeated after this error, or ends
+   * the loop if no repeat can help.
+   */
+  constructor(host: Host, offsets: Offsets, halt: AbortSignal, report: (error: unknown) => void) {
     this.#host = host;
     this.#settings = host.settings;
     this.#processor = host.newProcessor();
     this.#maxTasks = maxTasks(this.#newCaller(), host.settings);
     this.#offsets = offsets;
     this.#halt = halt;
-    this.#warn = warnOfRepeat;
+    this.#report = report;
     this.#stall = new Stall(host.settings.leaseMs, (bound) => this.#warnOfStall(bound));
   }
 
@@ -326,7 +329,8 @@ export class Dispatcher {
       const isNews = this.#queue.setAside(job);
       this.#isFailing ||= isNews && !sqlstateOf(error)?.startsWith("22");
     }
-    this.#warnOnceASecond(error);
+    if (lacksSequence(error)) this.#report(error);
+    else this.#warnOnceASecond(error);
   }
 
   /** The task has got no permit or no connection. That is no outage if other tasks finish messages, or are in a transaction. */
@@ -350,7 +354,7 @@ export class Dispatcher {
   #warnOnceASecond(error: unknown): void {
     if (now() < this.#warnedAt + REPEAT_MS) return;
     this.#warnedAt = now();
-    this.#warn(error);
+    this.#report(error);
   }
 
   #newCaller(): Caller {

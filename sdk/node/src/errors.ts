@@ -36,6 +36,9 @@ export function noteRecord(error: unknown, headers: unknown): void {
   records.set(Object(error), Object(headers).kafka_record);
 }
 
+/** Whether the inbox has refused a record's context, because the consumer has no sequence. No repeat can cure that. */
+export const lacksSequence = (error: unknown): boolean => records.has(Object(error)) && sqlstateOf(error) === "42704";
+
 export const notedRecord = (error: unknown): unknown => records.get(Object(error));
 
 /** Whether a statement has met a timeout or a conflict, or has lost its connection (W10). */
@@ -98,14 +101,21 @@ export function classOf(error: unknown): string {
  * properties, which can hold credentials.
  */
 export function describe(error: unknown, further: Error | undefined): string {
-  return [...new Set([...chainOf(error), ...(further ? [further] : [])])].map(describeOne).join("\nCaused by: ");
+  const errors = new Set([...chainOf(error), ...(further ? [further] : [])]);
+  return [...errors].map((it) => describeOne(it, { hasStack: true })).join("\nCaused by: ");
 }
 
-function describeOne(error: unknown): string {
+/** Like describe(), but without stack traces. */
+export function textWithCauses(error: unknown): string {
+  return chainOf(error).map((it) => describeOne(it, { hasStack: false })).join("\nCaused by: ");
+}
+
+function describeOne(error: unknown, { hasStack }: { hasStack: boolean }): string {
   try {
     if (!isError(error)) return typeof error === "string" ? error : inspect(error, { depth: 0 });
     // The stack's own first line is not used, because it misses later changes of the error's name and message.
-    return [String(error), ...(error.stack?.match(/^ +at .*/gm) ?? [])].join("\n");
+    const frames = hasStack ? error.stack?.match(/^ +at .*/gm) : undefined;
+    return [String(error), ...(frames ?? [])].join("\n");
   } catch {
     return "an error that cannot be printed";
   }

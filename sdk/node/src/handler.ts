@@ -1,12 +1,18 @@
+import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
 import type { PoolClient } from "pg";
 import { wrongType } from "./errors.js";
+import { NeedsIsolation, type Isolation } from "./isolation.js";
 import { Loan } from "./loan.js";
 import { warn, warnOnce } from "./log.js";
 import { copyOf, type Job, type Message } from "./message.js";
 import type { Settings } from "./policy.js";
 import { after, clearTimeout } from "./time.js";
 import type { Transaction } from "./transaction.js";
+
+/** Without the option timeoutMs, a handler may run for so many leases, but at least for MIN_DEFAULT_TIMEOUT_MS (W22). */
+const DEFAULT_TIMEOUT_LEASES = 10;
+const MIN_DEFAULT_TIMEOUT_MS = 300_000;
 
 /**
  * Writes through `db`, and throws to roll back. A consumer always passes `signal`, and aborts it to cancel the handler.
@@ -22,6 +28,8 @@ export function checkHandler(handle: unknown): void {
 
 /** Runs the handler of one consumer, and knows for which messages it is still running. */
 export class Runner {
+  /** The level for which the last handler has asked, and at which the next transaction begins. */
+  lastIsolation: Isolation | undefined;
   readonly #handle: HandlerWithSignal<Message[]>;
   readonly #settings: Settings;
   readonly #running = new Set<string>();
@@ -36,10 +44,9 @@ export class Runner {
    * timeout covers both. Returns the handler's loan of the connection, which is revoked by then.
    */
   async run(transaction: Transaction, jobs: Job[]): Promise<Loan> {
-    const loan = new Loan(transaction, (text) => warnOnce(this.#settings, text));
+    const loan = new Loan(transaction, (asked, running) => this.#onWeakIsolation(asked, running));
     const controller = new AbortController();
-    const { timeoutMs } = this.#settings;
-    const timer = timeoutMs === undefined ? undefined : after(timeoutMs, () => transaction.abort(timeoutError(timeoutMs)));
+    const timer = after(timeoutOf(this.#settings), () => transaction.abort(timeoutError(this.#settings)));
     transaction.hasRunHandler = true;
     transaction.onAbort = (reason) => {
       clearTimeout(timer); // the handler may never end, and the process must be able to exit
@@ -56,11 +63,21 @@ export class Runner {
       // We roll back here, while the timeout still applies, because ROLLBACK waits for statements that the handler has
       // left running.
       await (loan.mayBlock ? transaction.kill() : transaction.rollBack(error));
-      throw error;
+      // The handler may have replaced the error of its BEGIN, even with Permanent.
+      throw loan.nesting.failure instanceof NeedsIsolation ? loan.nesting.failure : error;
     } finally {
+      this.lastIsolation = loan.nesting.usedIsolation;
       clearTimeout(timer);
       transaction.onAbort = undefined;
     }
+  }
+
+  /** A savepoint in a test's transaction cannot have a level of its own. */
+  #onWeakIsolation(asked: string, running: string): boolean {
+    const { testPool } = this.#settings;
+    const result = testPool ? ": testPool cannot change the level" : ": the handler is repeated at that level, unless you set the option isolation";
+    warnOnce(this.#settings, `a nested transaction asks for ${asked}, but runs at ${running}`, result);
+    return !testPool;
   }
 
   async #call(loan: Loan, jobs: Job[], signal: AbortSignal): Promise<void> {
@@ -77,7 +94,9 @@ export class Runner {
     };
     const lease = after(this.#settings.leaseMs, logOverdue).unref();
     try {
-      const result = await this.#handle(loan.db, jobs.map((it) => copyOf(it.message)), signal);
+      const messages = jobs.map((it) => copyOf(it.message));
+      // What the handler enters in an AsyncLocalStorage must not reach the next handler of its batch.
+      const result = await new AsyncResource("InboxHandler").runInAsyncScope(this.#handle, undefined, loan.db, messages, signal);
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, which has not run");
     } finally {
       loan.revoke();
@@ -87,6 +106,11 @@ export class Runner {
   }
 }
 
-function timeoutError(timeoutMs: number): Error {
-  return Object.assign(new Error(`the handler has exceeded its timeout of ${timeoutMs} ms`), { name: "TimeoutError" });
+function timeoutOf({ timeoutMs, leaseMs }: Settings): number {
+  return timeoutMs ?? Math.max(DEFAULT_TIMEOUT_LEASES * leaseMs, MIN_DEFAULT_TIMEOUT_MS);
+}
+
+function timeoutError(settings: Settings): Error {
+  const advice = settings.timeoutMs === undefined ? ", which is the default: if it needs longer, set the option timeoutMs" : "";
+  return Object.assign(new Error(`the handler has exceeded its timeout of ${timeoutOf(settings)} ms${advice}`), { name: "TimeoutError" });
 }

@@ -5,14 +5,18 @@ import { DEADLINE_MS, Patience } from "./deadlines.js";
 import { decisionOf, Permanent } from "./decisions.js";
 import { describe, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
+import { booleansOf, isTrue } from "./parsers.js";
+import { handOut } from "./payloads.js";
 import type { Settings } from "./policy.js";
+import { statementName } from "./session.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
 import { interval, now } from "./time.js";
-import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes } from "./transaction.js";
+import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes, type Prepared } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 type Recorded = "retry" | "dead_letter" | "ignored";
-type PolledRow = Omit<Message, "payload" | "messageKey"> & { payload: string | null; messageKey: string | null };
+type PolledRow = Record<"attempts" | "alone" | "messageId", string>
+  & Record<"id" | "context" | "payload" | "payloadText" | "type" | "position" | "messageKey" | "headers", string | null>;
 
 const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
@@ -50,25 +54,33 @@ export class Inbox {
   readonly #settings: Settings;
   readonly #polls = new Patience();
   readonly #calls = new Patience();
+  /** The statements of take(), by the names of their arguments. */
+  readonly #takes = new Map<string, Prepared>();
+  readonly #storedName: string;
+  readonly #quotedSchema: string;
 
   constructor(database: Database, settings: Settings) {
     this.#database = database;
     this.#settings = settings;
+    this.#storedName = storedKey(settings.name);
+    this.#quotedSchema = escapeIdentifier(settings.schema);
   }
 
   connect(): Promise<Transaction> {
     return Transaction.connect(this.#database);
   }
 
-  take(transaction: Transaction, message: Arguments): Promise<boolean> {
-    return this.#call(transaction, "inbox_take", message);
+  async take(transaction: Transaction, message: Arguments): Promise<boolean> {
+    const [statement, values] = [this.#takeOf(message), this.#valuesOf(message)];
+    const row = await this.#calls.within(this.#settings.leaseMs, (ms) => transaction.queryPrepared(statement, values, ms));
+    return isTrue(row?.result);
   }
 
   /** The messages must all come from the broker, with their content, or all from a poll, without it. */
-  takeBatch(transaction: Transaction, messages: Arguments[]): Promise<boolean[]> {
+  async takeBatch(transaction: Transaction, messages: Arguments[]): Promise<boolean[]> {
     const given = Object.entries(ARRAYS).filter(([name]) => messages.some((it) => name in it));
     const arrays = given.map(([name, plural]) => [plural, messages.map((it) => it[name])]);
-    return this.#call(transaction, "inbox_take_batch", Object.fromEntries(arrays));
+    return booleansOf(await this.#call(transaction, "inbox_take_batch", Object.fromEntries(arrays)));
   }
 
   async done(transaction: Transaction, lockTimeout?: string): Promise<void> {
@@ -76,13 +88,16 @@ export class Inbox {
     await transaction.query(`${restore}SELECT ${this.#qualified("inbox_done")}()`);
   }
 
-  /** A put is idempotent, so it is repeated if the pool's connection turns out to be dead, silent or demoted (W29). */
-  async put(message: Arguments): Promise<void> {
+  /**
+   * Returns false for a duplicate. A put is idempotent, so it is repeated if the pool's connection turns out to be dead,
+   * silent or demoted (W29).
+   */
+  async put(message: Arguments): Promise<boolean> {
     const end = now() + PUT_REPEAT_MS;
     for (let repeats = 0, refusals = 0; ; repeats++) {
       const transaction = await this.connect();
       try {
-        return void (await transaction.run(() => this.#call(transaction, "inbox_put", message)));
+        return isTrue(await transaction.run(() => this.#call(transaction, "inbox_put", message)));
       } catch (error) {
         if (sqlstateOf(error) === "25006") refusals++;
         if (!isLoss(error) || repeats === PUT_REPEATS || refusals > READ_ONLY_REPEATS || now() >= end) throw error;
@@ -92,7 +107,7 @@ export class Inbox {
 
   async putWithin(within: Within, message: Arguments): Promise<void> {
     try {
-      await runWithin(within, ...this.#statement("inbox_put", message));
+      await runWithin(within, this.#textOf("inbox_put", message), this.#valuesOf(message));
     } catch (error) {
       // If the caller is a handler, an outdated library must not count as the failure of its message.
       noteOutdatedLibrary(error);
@@ -101,17 +116,31 @@ export class Inbox {
   }
 
   /**
+   * Returns for each id whether it had been counted twice before under this name. The counts are two claims, so they
+   * expire by themselves.
+   */
+  async countTwice(consumer: string, ids: string[]): Promise<boolean[]> {
+    const claim = (count: number): string => `${this.#qualified("inbox_claim")}($1::text, id || ' ${count}')`;
+    const sql = `
+      SELECT (CASE WHEN ${claim(1)} THEN false ELSE NOT ${claim(2)} END)::text AS result
+      FROM unnest($2::text[]) AS id`;
+    const transaction = await this.connect();
+    const rows = await transaction.run(() => transaction.query(sql, [consumer, ids]), { ...RECORDING, isLocal: true });
+    return rows.map((it) => isTrue(it.result));
+  }
+
+  /**
    * If a payload is text, the query returns only `payload_text`. Its bytes would be sent in hexadecimal, which would
    * triple the traffic. The query encodes bytes itself, because the application can change bytea_output and pg's parser.
    */
   async poll(maxMessages: number, maxPerContext: number): Promise<Message[]> {
-    const { name, leaseMs, maxAttempts, backoffMs } = this.#settings;
+    const { leaseMs, maxAttempts, backoffMs } = this.#settings;
     const sql = `
       SELECT id, context, encode(nullif(payload, convert_to(payload_text, 'UTF8')), 'hex') AS payload,
-        payload_text AS "payloadText", type, "position", encode(message_key, 'hex') AS "messageKey", headers, attempts,
-        alone, message_id AS "messageId"
+        payload_text AS "payloadText", type, "position"::text, encode(message_key, 'hex') AS "messageKey", headers::text,
+        attempts::text, alone::text, message_id::text AS "messageId"
       FROM ${this.#qualified("inbox_poll")}($1, $2, lease => $3, max_attempts => $4, backoff => $5, max_per_context => $6)`;
-    const values = [storedKey(name), maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs), maxPerContext];
+    const values = [this.#storedName, maxMessages, interval(leaseMs), maxAttempts, interval(backoffMs), maxPerContext];
     const transaction = await this.connect();
     const poll = (ms: number): Promise<PolledRow[]> => transaction.query<PolledRow>(sql, values, ms);
     const rows = await transaction.run(() => this.#polls.within(leaseMs, poll), { isLocal: true });
@@ -153,37 +182,56 @@ export class Inbox {
     }
   }
 
-  async #record<T>(name: string, args: Arguments): Promise<T> {
+  async #record(name: string, args: Arguments): Promise<Recorded> {
     const transaction = await this.connect();
-    return transaction.run(() => this.#call(transaction, name, args), RECORDING);
+    return transaction.run(() => this.#call<Recorded>(transaction, name, args), RECORDING);
   }
 
   /** Calls a function of the inbox that can wait for another handler's lock, and therefore has the long deadline. */
-  #call<T>(transaction: Transaction, name: string, args: Arguments): Promise<T> {
-    return this.#calls.within(this.#settings.leaseMs, (ms) => this.#callWithin(transaction, name, args, ms));
+  #call<T extends string>(transaction: Transaction, name: string, args: Arguments): Promise<T> {
+    return this.#calls.within(this.#settings.leaseMs, (ms) => this.#callWithin<T>(transaction, name, args, ms));
   }
 
-  async #callWithin<T>(transaction: Transaction, name: string, args: Arguments, deadlineMs: number): Promise<T> {
-    const [row] = await transaction.query(...this.#statement(name, args), deadlineMs);
+  async #callWithin<T extends string>(transaction: Transaction, name: string, args: Arguments, deadlineMs: number): Promise<T> {
+    const [row] = await transaction.query(this.#textOf(name, args), this.#valuesOf(args), deadlineMs);
     return row?.result;
   }
 
-  #statement(name: string, args: Arguments): [sql: string, values: unknown[]] {
-    const all = { consumer: storedKey(this.#settings.name), ...args };
-    const placeholders = Object.keys(all).map((key, index) => `"${key}" => $${index + 1}`);
-    const sql = `SELECT ${this.#qualified(name)}(${placeholders.join(", ")}) AS result`;
-    return [sql, Object.values(all).map((it) => it ?? null)]; // Knex refuses undefined
+  #takeOf(args: Arguments): Prepared {
+    const names = Object.keys(args).join();
+    const known = this.#takes.get(names);
+    if (known) return known;
+    const text = `${this.#textOf("inbox_take", args)}, pg_catalog.pg_backend_pid()::text AS pid`;
+    const take = { name: statementName(text), text };
+    this.#takes.set(names, take);
+    return take;
+  }
+
+  #textOf(name: string, args: Arguments): string {
+    const placeholders = ["consumer", ...Object.keys(args)].map((key, index) => `"${key}" => $${index + 1}`);
+    return `SELECT ${this.#qualified(name)}(${placeholders.join(", ")})::text AS result`;
+  }
+
+  #valuesOf(args: Arguments): unknown[] {
+    return [this.#storedName, ...Object.values(args).map((it) => it ?? null)]; // Knex refuses undefined
   }
 
   #qualified(name: string): string {
-    return `${escapeIdentifier(this.#settings.schema)}.${name}`;
+    return `${this.#quotedSchema}.${name}`;
   }
 }
 
 function messageOf(row: PolledRow): Message {
   const bytes = (hex: string | null): Buffer | null => (hex === null ? null : Buffer.from(hex, "hex"));
-  const message: Message = { ...row, payload: bytes(row.payload), messageKey: bytes(row.messageKey) };
+  const message: Message = {
+    ...row,
+    payload: bytes(row.payload),
+    messageKey: bytes(row.messageKey),
+    headers: JSON.parse(row.headers ?? "null"),
+    attempts: Number(row.attempts),
+    alone: isTrue(row.alone),
+  };
   if (typeof message.payloadText === "string") message.payload ??= Buffer.from(message.payloadText);
   else if (message.payload) message.payloadText = validText(message.payload); // the database's encoding may lack a character
-  return message;
+  return handOut(message);
 }

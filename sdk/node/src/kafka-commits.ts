@@ -79,6 +79,7 @@ export class Commits {
 
   async #commitDue(): Promise<void> {
     if (this.#mayLackOffsets) await this.#findMissingOffsets();
+    this.#notePositions();
     if (this.#offsets.due().length === 0) return;
     // A commit names its topics, so it would also succeed for a topic that was created again. Fresh metadata shows that
     // first, and startAnew() then drops the offsets.
@@ -87,6 +88,13 @@ export class Commits {
     const offsets = (this.#committing = this.#offsets.due());
     if (offsets.length > 0) await this.#kafka.commit({ offsets });
     for (const it of offsets) this.#offsets.noteCommitted(it);
+  }
+
+  /** Records in the stream's own buffer have no tickets yet, and a stream that has failed may have dropped some. */
+  #notePositions(): void {
+    const stream = this.#stream;
+    if (!stream || stream.destroyed || stream.readableLength > 0) return;
+    for (const [place, position] of this.#internals.positionsOf(stream)) this.#offsets.notePosition(place, position);
   }
 
   /** The stream does not say whether a partition starts at the group's offset or at its end, so we ask Kafka. */

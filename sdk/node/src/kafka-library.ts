@@ -82,9 +82,18 @@ export class Internals {
 
   /** Returns the committed offset of each of the member's partitions. If it has none, that is where the stream reads on. */
   startsOf(stream: Stream): [Place, bigint][] {
+    return this.#ofAssigned(stream.offsetsCommitted);
+  }
+
+  /** Returns where the stream fetches next in each of the member's partitions. */
+  positionsOf(stream: Stream): [Place, bigint][] {
+    return this.#ofAssigned(stream.offsetsToFetch);
+  }
+
+  #ofAssigned(offsets: ReadonlyMap<string, bigint>): [Place, bigint][] {
     return this.assignments.flatMap(({ topic, partitions }) => partitions.flatMap((partition): [Place, bigint][] => {
-      const start = stream.offsetsCommitted.get(keyOf(topic, partition));
-      return start === undefined ? [] : [[{ topic, partition }, start]];
+      const offset = offsets.get(keyOf(topic, partition));
+      return offset === undefined ? [] : [[{ topic, partition }, offset]];
     }));
   }
 

@@ -1,13 +1,16 @@
 // Turns Kafka's records into messages, with the application's `identify` if it has one.
 
+import { AsyncResource } from "node:async_hooks";
 import type { Message as KafkaRecord } from "@platformatic/kafka" with { "resolution-mode": "import" };
 import { decisionOf, Permanent } from "./decisions.js";
-import { classOf, framesOf, isBadContent, wrongType } from "./errors.js";
+import { classOf, framesOf, isBadContent, textWithCauses, wrongType } from "./errors.js";
 import { warn } from "./log.js";
 import { checkedMessage, copyOf, type Delivery, type Message } from "./message.js";
 import type { Settings } from "./policy.js";
-import { textOf } from "./text.js";
+import { escapeNonAscii, textOf } from "./text.js";
 import { after, clearTimeout } from "./time.js";
+
+const MAX_ERROR_TEXT = 2000;
 
 type Identity = Pick<Delivery, "id" | "context" | "type" | "position">;
 
@@ -57,7 +60,8 @@ export class Messages {
     let result: Identity;
     this.#beginWatch(place);
     try {
-      result = await identify(copyOf(message));
+      // What it enters in an AsyncLocalStorage must not reach the handlers of other records.
+      result = await new AsyncResource("InboxIdentify").runInAsyncScope(identify, undefined, copyOf(message));
       if (typeof result === "object" && result !== null) {
         const { id, context, type, position } = result;
         return this.#warnWithoutId(checkedMessage({ ...message, id, context, type, position }, false), place);
@@ -66,10 +70,7 @@ export class Messages {
       const decision = decisionOf(error);
       if (decision ? !(decision instanceof Permanent) : !isBadContent(error)) throw error;
       warn(this.#settings, `identify has refused the record ${place} with ${classOf(error)}${this.newFrames(error)}`);
-      // The inbox recognizes a redelivery without an id by its content and headers. The error's text may vary between
-      // deliveries, so the header has only its class.
-      const { payload, messageKey, headers } = message;
-      return { id: null, payload, messageKey, headers: { ...headers, identity_error: classOf(error) } };
+      return unidentified(message, error);
     } finally {
       this.endWatch();
     }
@@ -90,6 +91,22 @@ export class Messages {
   }
 }
 
+/**
+ * Returns the message of a record that `identify` has refused. After a parser's error it keeps its context, so that its
+ * key waits for the dead letter. With Permanent, the application has given the record up, and its key goes on.
+ */
+function unidentified({ context, type, payload, messageKey, headers: given }: Message, error: unknown): Delivery {
+  // The inbox recognizes a redelivery without an id by its content and headers. It leaves the error's text out of that,
+  // because the text may vary, and stores it as the last error.
+  const text = escapeNonAscii(textWithCauses(error).slice(0, MAX_ERROR_TEXT)).slice(0, MAX_ERROR_TEXT);
+  const headers = { ...given, identity_error: classOf(error), identity_error_text: text };
+  const message = { id: null, payload, messageKey, headers };
+  return decisionOf(error) ? message : { ...message, context, type };
+}
+
+/** In milliseconds since 1970. Kafka has -1 for a record without a timestamp. */
+export const timestampOf = ({ timestamp }: KafkaRecord): string | undefined => (timestamp >= 0n ? String(timestamp) : undefined);
+
 export const placeOf = ({ topic, partition, offset }: KafkaRecord): string => `${topic}-${partition}@${offset}`;
 
 /**
@@ -102,5 +119,8 @@ function messageOf(record: KafkaRecord, place: string): Delivery {
   const [key, payload] = [record.key, record.value].map((it) => it && Buffer.from(it));
   const entries = record.headerEntries.map(([name, value]) => [name, value && textOf(value)]);
   const headers: Record<string, string | undefined> = Object.fromEntries([...entries, ["kafka_record", place]]);
+  const timestamp = timestampOf(record);
+  if (timestamp === undefined) delete headers.kafka_timestamp;
+  else headers.kafka_timestamp = timestamp;
   return { id: headers.id ?? null, context: key?.length ? key : null, type: record.topic, payload, messageKey: key, headers };
 }

@@ -9,6 +9,8 @@
 //    copies that the loop reads after the rebalance wait behind all the originals.
 // 4. They stop doing that if the partition may have been rewound, because its records must then run again. A new *era*
 //    begins, and the tickets of older eras only hold the offset back until they are finished.
+// 5. Without an unfinished ticket, the offset also passes what the client has skipped, such as a transaction's marker.
+//    Otherwise retention would make the offset of a quiet partition invalid, and "latest" would then skip records.
 
 export interface Place {
   readonly topic: string;
@@ -55,7 +57,7 @@ class Partition {
     this.lowestDue = this.known = 0n;
   }
 
-  reach({ era, leaderEpoch }: Ticket, offset: bigint): void {
+  reach({ era, leaderEpoch }: Pick<Ticket, "era" | "leaderEpoch">, offset: bigint): void {
     if (era === this.era && offset > (this.reached?.offset ?? -1n)) this.reached = { offset, leaderEpoch };
   }
 }
@@ -121,6 +123,13 @@ export class Offsets {
     this.#unfinished -= tickets.length;
     this.#unacknowledged += tickets.length;
     for (const it of tickets) if (it === it.of.tickets[0]) this.#advance(it.of);
+  }
+
+  /** `position` is where the client fetches next. Each record before it must have a ticket. */
+  notePosition(place: Place, position: bigint): void {
+    const partition = this.#partitionAt(place);
+    if (!partition.isAssigned || partition.tickets.length > 0 || position <= partition.nextToRead) return;
+    partition.reach({ era: partition.era, leaderEpoch: -1 }, position);
   }
 
   /** Forgets records that the loop drops, and that the next stream reads again. No later record may have a ticket. */

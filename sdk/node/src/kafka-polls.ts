@@ -6,38 +6,51 @@
 import { internalsOf, type Consumer } from "./consumer.js";
 import { decisionOf, Postpone } from "./decisions.js";
 import { Dispatcher, REPEAT_MS } from "./dispatcher.js";
-import { kindOf, notedRecord } from "./errors.js";
-import { adviceFor } from "./kafka-advice.js";
+import { kindOf, lacksSequence, noteRecord, notedRecord } from "./errors.js";
+import { adviceFor, missingSequence } from "./kafka-advice.js";
 import type { Fetched } from "./kafka-buffer.js";
 import { Messages, placeOf, type Identify } from "./kafka-messages.js";
 import type { Offsets, Ticket } from "./kafka-offsets.js";
+import { Starts } from "./kafka-starts.js";
 import { warn } from "./log.js";
 import type { Delivery } from "./message.js";
 import type { Settings } from "./policy.js";
 import { MIN_DELAY_MS } from "./processor.js";
 import { pause, unlessAborted } from "./signals.js";
 
+/** What the polls need from their call of consume(). */
+export interface Loop {
+  readonly group: string;
+  /** After this, no further message starts. */
+  readonly halt: AbortSignal;
+  /** Ends the loop with an error. */
+  fail(error: Error): void;
+}
+
 export class Polls {
   readonly offsets: Offsets;
   readonly #consumer: Consumer;
   readonly #settings: Settings;
+  readonly #loop: Loop;
   readonly #messages: Messages;
+  readonly #starts: Starts;
   readonly #dispatcher: Dispatcher | undefined;
   readonly #cancelled = new AbortController();
   #isProcessing = false;
 
-  /** After `halt`, no further message starts. */
-  constructor(consumer: Consumer, identify: Identify | undefined, offsets: Offsets, halt: AbortSignal) {
+  constructor(consumer: Consumer, identify: Identify | undefined, offsets: Offsets, loop: Loop) {
     const internals = internalsOf(consumer);
     const { settings, stalled, overridesProcessBatch } = internals;
     this.offsets = offsets;
     this.#consumer = consumer;
     this.#settings = settings;
     this.#messages = new Messages(identify, settings, stalled);
+    this.#loop = loop;
+    this.#starts = new Starts(settings, loop.group, internals.countTwice);
     // Without concurrency, and at SERIALIZABLE, users rely on the order between keys too. An override of processBatch(),
     // as one that sets a tenant, must see every message.
     const readsOn = settings.concurrency > 1 && settings.isolation !== "serializable" && !overridesProcessBatch;
-    this.#dispatcher = readsOn ? new Dispatcher(internals, offsets, halt, this.#warnOfRepeat) : undefined;
+    this.#dispatcher = readsOn ? new Dispatcher(internals, offsets, loop.halt, this.#report) : undefined;
   }
 
   /** Runs the dispatcher, if there is one. Resolves after the halt or end(), when its running transactions have ended. */
@@ -78,12 +91,35 @@ export class Polls {
     const endIdentifying = this.#dispatcher ? giveUp : this.#cancelled.signal;
     for (let rest = poll; ; ) {
       const { messages, delayMs } = await this.#identifyFirst(rest, endIdentifying);
-      const tickets = rest.slice(0, messages.length).map((it) => it.ticket);
-      if (endIdentifying.aborted || (messages.length > 0 && !(await this.#pass(messages, tickets, giveUp)))) return rest;
-      rest = rest.slice(messages.length);
+      if (endIdentifying.aborted) return rest;
+      const identified = rest.slice(0, messages.length);
+      await this.#starts.count(identified.map((it) => it.record), giveUp);
+      const passed = await this.#passAll(identified, messages, giveUp);
+      rest = rest.slice(passed);
+      if (passed < messages.length) return rest;
       if (delayMs !== undefined) await pause(delayMs, giveUp);
+      if (rest.length === 0) this.#starts.endPoll();
       if (rest.length === 0 || giveUp.aborted) return rest;
     }
+  }
+
+  /**
+   * Passes the records on in their order, and stores those of a partition that may be crashing the process. Returns how
+   * many it has passed on before it gave up.
+   */
+  async #passAll(records: Fetched[], messages: Delivery[], giveUp: AbortSignal): Promise<number> {
+    let passed = 0;
+    while (passed < records.length && !this.#cancelled.signal.aborted) {
+      const rest = records.slice(passed);
+      const stored = rest.findIndex((it) => this.#starts.mustStore(it.record));
+      const count = stored < 0 ? rest.length : Math.max(stored, 1);
+      const hasPassed = stored === 0
+        ? await this.#repeat(() => this.#store(rest[0]!, messages[passed]!), giveUp)
+        : await this.#pass(messages.slice(passed, passed + count), rest.slice(0, count).map((it) => it.ticket), giveUp);
+      if (!hasPassed) break;
+      passed += count;
+    }
+    return passed;
   }
 
   /** Returns the messages up to the first record for which `identify` fails, and the delay before its next try. */
@@ -108,26 +144,42 @@ export class Polls {
       this.#dispatcher.add(messages, tickets);
       return true;
     }
+    return this.#repeat(() => this.#processBatch(messages, tickets), giveUp);
+  }
+
+  /** Returns false if it has given up. */
+  async #repeat(work: () => Promise<void>, giveUp: AbortSignal): Promise<boolean> {
     do {
       try {
-        await this.#processBatch(messages);
-        this.offsets.finish(tickets);
+        await work();
         return true;
       } catch (error) {
-        this.#warnOfRepeat(error);
+        this.#report(error);
         await pause(delayAfter(error), giveUp);
       }
     } while (!giveUp.aborted && !this.#cancelled.signal.aborted);
     return false;
   }
 
-  async #processBatch(messages: Delivery[]): Promise<void> {
+  async #processBatch(messages: Delivery[], tickets: Ticket[]): Promise<void> {
     this.#isProcessing = true;
     await this.#consumer.processBatch(messages).finally(() => (this.#isProcessing = false));
+    this.offsets.finish(tickets);
+  }
+
+  async #store({ record, ticket }: Fetched, message: Delivery): Promise<void> {
+    try {
+      if (await internalsOf(this.#consumer).store(message)) this.#starts.noteNewMessage(record);
+    } catch (error) {
+      noteRecord(error, message.headers);
+      throw error;
+    }
+    this.offsets.finish([ticket]);
   }
 
   /** The log leaves out the error's text, which can quote the payload. */
-  readonly #warnOfRepeat = (error: unknown): void => {
+  readonly #report = (error: unknown): void => {
+    if (lacksSequence(error)) return this.#loop.fail(missingSequence(this.#settings.name, error));
     const record = notedRecord(error) ? ` (at the record ${notedRecord(error)})` : "";
     warn(this.#settings, `the records will be repeated after ${kindOf(error)}${adviceFor(error)}${record}`);
   };

@@ -35,7 +35,8 @@ export interface ConsumeOptions {
  * with the `isolation` "serializable", and if a subclass overrides processBatch().
  *
  * The call survives outages of the database and of Kafka. It resolves after the stop, and rejects with a fatal error of
- * Kafka or an error of work(). Either way, the running handlers finish first, for at most `shutdownTimeoutMs`.
+ * Kafka, with an error of work(), or if a record has a context but the consumer has no sequence. Either way, the running
+ * handlers finish first, for at most `shutdownTimeoutMs`.
  */
 export async function consume(
   consumer: Consumer,
@@ -55,13 +56,13 @@ export async function consume(
   const stop = new AbortController();
   const halt = finishOnStop ? new AbortController() : stop;
   const offsets = new Offsets(checked.fallbackMode === "latest");
-  const polls = new Polls(consumer, identify, offsets, halt.signal);
   const errors: unknown[] = [];
   const fail = (error: unknown): void => {
     errors.push(error);
     halt.abort();
     stop.abort();
   };
+  const polls = new Polls(consumer, identify, offsets, { group: String(checked.groupId), halt: halt.signal, fail });
   const cancel = (): void => {
     halt.abort();
     polls.cancel();

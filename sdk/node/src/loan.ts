@@ -1,5 +1,5 @@
 import type { PoolClient, QueryResult } from "pg";
-import { Nesting } from "./nesting.js";
+import { Nesting, type OnWeakIsolation } from "./nesting.js";
 import { controlOf } from "./transaction-statements.js";
 import type { Transaction } from "./transaction.js";
 
@@ -31,22 +31,22 @@ export const nestingOf = (db: PoolClient): Nesting | undefined => nestings.get(d
 export class Loan {
   /** Inherits from the real client, so that ORMs recognize it. */
   readonly db: PoolClient;
+  readonly nesting: Nesting;
   readonly #transaction: Transaction;
-  readonly #nesting: Nesting;
   readonly #submitted: Submittable[] = [];
   #isRevoked = false;
   #refusal: Error | undefined;
 
-  constructor(transaction: Transaction, warn: (text: string) => void) {
+  constructor(transaction: Transaction, onWeakIsolation: OnWeakIsolation) {
     const { client } = transaction;
     this.#transaction = transaction;
-    this.#nesting = new Nesting(client, warn);
+    this.nesting = new Nesting(client, onWeakIsolation);
     this.db = Object.assign(Object.create(client), {
       query: (...args: unknown[]) => this.#query(args),
       end: (...args: unknown[]) => (this.#isRevoked ? this.#refuse(args, ENDED) : Reflect.apply(client.end, client, args)),
       release: () => {}, // Kysely calls it after each query, but the transaction goes on
     });
-    nestings.set(this.db, this.#nesting);
+    nestings.set(this.db, this.nesting);
   }
 
   /**
@@ -70,8 +70,8 @@ export class Loan {
 
   /** Throws if the handler has not finished what it began. */
   checkClosed(): void {
-    if (this.#nesting.failure) throw this.#nesting.failure;
-    if (this.#nesting.isOpen) throw new Error("the handler has left a nested transaction open");
+    if (this.nesting.failure) throw this.nesting.failure;
+    if (this.nesting.isOpen) throw new Error("the handler has left a nested transaction open");
     const states = this.#submitted.map((it) => (it.cursor ?? it).state);
     if (states.some((it) => it === "initialized" || it === "submitted" || it === "idle" || it === "busy")) {
       throw new Error("the handler has left a cursor open");
@@ -80,20 +80,21 @@ export class Loan {
 
   /** Throws if a query was refused, because a COMMIT would then keep only a part of the handler's writes. */
   checkComplete(): void {
+    if (this.nesting.failure) throw this.nesting.failure; // the handler may not have awaited its BEGIN
     if (this.#refusal) throw this.#refusal;
   }
 
   #query(args: unknown[]): unknown {
     if (this.#isRevoked) return this.#refuse(args, ENDED);
-    if (this.#nesting.failure) return this.#refuse(args, this.#nesting.failure.message);
+    if (this.nesting.failure) return this.#refuse(args, this.nesting.failure.message);
     // We rely on the server's status here, because a query's text does not always show a ROLLBACK: a prepared statement
     // is sent by its name.
     if (this.#transaction.hasEnded) return this.#refuse(args, "the handler has ended the inbox's transaction");
     const [query] = args;
     const control = controlOf(textOf(query));
-    if (control && (control.command !== "SET" || this.#nesting.isOpen)) {
+    if (control) {
       if (isSubmittable(query)) return this.#refuse(args, "a query object cannot begin or end a transaction");
-      return answer(args, this.#nesting.run(control));
+      return answer(args, this.nesting.run(control));
     }
     if (isSubmittable(query)) this.#submitted.push(query);
     const { client } = this.#transaction;

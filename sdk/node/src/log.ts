@@ -1,5 +1,6 @@
+import { debuglog } from "node:util";
 import type { Pool } from "pg";
-import { kindOf } from "./errors.js";
+import { kindOf, textWithCauses } from "./errors.js";
 import type { Message } from "./message.js";
 import type { Logger, Settings } from "./policy.js";
 
@@ -46,6 +47,32 @@ export function warnOfTestPool(settings: Settings): void {
 /** Leaves out the error's text, which can quote the payload. inbox_messages.last_error has it. */
 export function logFailure(settings: Settings, { id }: Message, error: unknown, result: string): void {
   warn(settings, `message ${JSON.stringify(id)} failed with ${kindOf(error)}: ${result}`);
+}
+
+const nodeDebug = debuglog("sequential-inbox");
+
+/** pino and winston have these methods. */
+interface LevelledLogger {
+  isLevelEnabled?(level: string): boolean;
+  debug?(message: string): unknown;
+}
+
+/**
+ * Logs the text of an error at the debug level. A logger gets it only if it says that this level is on, because the text
+ * can quote the payload, and `console` would always print it. Otherwise NODE_DEBUG=sequential-inbox turns it on.
+ */
+export function debugFailure({ name, logger: given }: Settings, messages: Message[], error: unknown): void {
+  const line = (): string => {
+    const others = messages.length > 1 ? ` and ${messages.length - 1} more` : "";
+    return `${name}: message ${JSON.stringify(messages[0]?.id)}${others} failed: ${textWithCauses(error)}`;
+  };
+  const logger = given as LevelledLogger;
+  try {
+    if (logger.isLevelEnabled?.("debug")) logger.debug?.(line());
+    else if (nodeDebug.enabled) nodeDebug("%s", line());
+  } catch {
+    // A message must not fail because of its log.
+  }
 }
 
 const listeningPools = new WeakSet<Pool>();

@@ -2,8 +2,10 @@
 
 import { types } from "node:util";
 import { wrongType } from "./errors.js";
+import type { Isolation } from "./isolation.js";
+import { handOut, reconcile } from "./payloads.js";
 import { traceHeaders } from "./telemetry.js";
-import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
+import { replaceInvalid, storedKey, textOf } from "./text.js";
 
 /**
  * The trace context is added only to headers of at most this length. They then stay below the inbox's limit of 1 MiB,
@@ -11,12 +13,15 @@ import { bytesOf, replaceInvalid, storedKey, textOf } from "./text.js";
  */
 const MAX_TRACED_HEADERS = 16_384;
 
-/** Pass bytes as `payload` or a string as `payloadText`, and read the same one in the handler. */
+/** Pass bytes as `payload` or a string as `payloadText`. Either way, the handler gets the bytes as `payload`. */
 export interface Message {
   id: string | null;
   context?: string | null;
   payload?: Buffer | null;
-  /** Takes precedence over `payload`. A message with neither is a tombstone. */
+  /**
+   * Takes precedence over `payload`, except in a copy of a handler's message in which only `payload` is new. A message
+   * with neither is a tombstone.
+   */
   payloadText?: string | null;
   type?: string | null;
   /** pg represents a bigint as a string. */
@@ -72,6 +77,8 @@ export interface Job {
   hasMetOutage?: boolean;
   /** Its last transaction has met a deadlock or a serialization failure. */
   hasConflicted?: boolean;
+  /** Its handler has asked for this level in vain, so it is repeated at that level. */
+  isolation?: Isolation;
 }
 
 /** The search for the bad message of a failed list. All jobs of that list share it. */
@@ -89,15 +96,24 @@ export function jobOf(delivery: Delivery, isPolled: boolean): Job {
   return { delivery, message, key: JSON.stringify([type ?? null, id]), args, isPolled, runsAlone: alone ? "suspect" : undefined };
 }
 
-export const payloadBytes = ({ payloadText, payload }: Message): number => Buffer.byteLength(payloadText ?? payload ?? "");
+export const payloadBytes = ({ payload }: Message): number => payload?.length ?? 0;
 
 /**
  * A handler gets a copy, so that its changes do not reach the original, which may yet be stored, or run again (W34).
  */
 export function copyOf(message: Message): Message {
   const { payload, messageKey, headers } = message;
-  const copy = { payload: payload && Buffer.from(payload), messageKey: messageKey && Buffer.from(messageKey) };
-  return { ...message, ...copy, headers: headers && structuredClone(headers) };
+  return handOut(Object.assign({}, message, {
+    payload: payload && Buffer.from(payload),
+    messageKey: messageKey && Buffer.from(messageKey),
+    headers: headers && copyOfHeaders(headers),
+  }));
+}
+
+/** structuredClone() is slow, and only headers with nested JSON need it. */
+function copyOfHeaders(headers: Record<string, string>): Record<string, string> {
+  const isFlat = Object.getPrototypeOf(headers) === Object.prototype && Object.values(headers).every((it) => Object(it) !== it);
+  return isFlat ? { ...headers } : structuredClone(headers);
 }
 
 /**
@@ -107,7 +123,7 @@ export function copyOf(message: Message): Message {
 export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
   // In Node 20, a literal that spreads an object and then adds fields costs several times as much.
-  return Object.assign({}, delivery, {
+  const message = Object.assign({}, delivery, {
     id: optional(delivery.id, (it) => keyText("id", it)) ?? null,
     context: optional(delivery.context, (it) => keyText("context", it)),
     type: optional(delivery.type, (it) => storedKey(text("type", decoded(it)))),
@@ -118,6 +134,8 @@ export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
     headers: (isPolled ? delivery.headers : optional(delivery.headers, (it) => jsonObject(it, String))) as Message["headers"],
     attempts: delivery.attempts ?? 0,
   });
+  reconcile(message);
+  return message;
 }
 
 /**
@@ -125,8 +143,7 @@ export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
  * (W14).
  */
 function contentOf(message: Message): Arguments {
-  const { payload, payloadText, messageKey } = message;
-  return { payload: optional(payloadText, bytesOf) ?? payload, message_key: messageKey, headers: storedHeaders(message) };
+  return { payload: message.payload, message_key: message.messageKey, headers: storedHeaders(message) };
 }
 
 /** Adds the trace context, but not to a message without an id: the inbox recognizes that by its content and headers. */

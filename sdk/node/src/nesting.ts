@@ -1,8 +1,12 @@
 import type { PoolClient, QueryResult } from "pg";
+import { isStronger, NeedsIsolation, type Isolation } from "./isolation.js";
 import { ownParsers } from "./parsers.js";
 import type { Control } from "./transaction-statements.js";
 
 const SAVEPOINT = "SAVEPOINT inbox_nested";
+
+/** Is called if the handler asks for a stronger level than it has. Returns whether it can be repeated at that level. */
+export type OnWeakIsolation = (asked: string, running: string) => boolean;
 
 /**
  * Turns a handler's BEGIN, COMMIT and ROLLBACK, which ORMs send, into a savepoint within our transaction. If they
@@ -12,8 +16,10 @@ const SAVEPOINT = "SAVEPOINT inbox_nested";
 export class Nesting {
   /** Why the handler can no longer succeed. */
   failure: Error | undefined;
+  /** The transaction's isolation level, if the handler has asked for exactly that. */
+  usedIsolation: Isolation | undefined;
   readonly #client: PoolClient;
-  readonly #warn: (text: string) => void;
+  readonly #onWeakIsolation: OnWeakIsolation;
   /**
    * The kind of the handler's open transaction. A shared one has no savepoint, but stands for our transaction, so
    * rolling it back fails the handler.
@@ -21,9 +27,9 @@ export class Nesting {
   #open: "savepoint" | "shared" | undefined;
   #sharesNext = false;
 
-  constructor(client: PoolClient, warn: (text: string) => void) {
+  constructor(client: PoolClient, onWeakIsolation: OnWeakIsolation) {
     this.#client = client;
-    this.#warn = warn;
+    this.#onWeakIsolation = onWeakIsolation;
   }
 
   get isOpen(): boolean {
@@ -64,7 +70,7 @@ export class Nesting {
 
   /**
    * Applies READ ONLY, which ends with the savepoint. The isolation level cannot change after our first query, so
-   * asking for another one only logs a warning.
+   * asking for a stronger one fails the handler, which is then repeated: see isolation.ts.
    */
   async #setModes({ isolation, isReadOnly }: Control): Promise<void> {
     const statements = isReadOnly ? ["SET TRANSACTION READ ONLY"] : [];
@@ -72,7 +78,11 @@ export class Nesting {
     if (statements.length === 0) return;
     const results = await this.#client.query({ text: statements.join("; "), types: ownParsers });
     const running = [results].flat().at(-1)?.rows[0]?.transaction_isolation;
-    if (isolation !== running) this.#warn(`a nested transaction asks for ${isolation}, but runs at ${running}: set the option isolation`);
+    if (isolation === running) this.usedIsolation = running;
+    if (isolation && isStronger(isolation, "read committed") && isStronger(isolation, running) && this.#onWeakIsolation(isolation, running)) {
+      this.failure = new NeedsIsolation(isolation as Isolation);
+      throw this.failure;
+    }
   }
 
   async #commit(): Promise<void> {

@@ -1,17 +1,12 @@
-// The type parsers of our own queries. Those of the pool are the application's: if they left a boolean as text, "f"
-// would count as true, and every duplicate would run.
+// Our own queries return only text, which we convert ourselves. The pool's type parsers are the application's, and with
+// its option `binary`, pg garbles the values of most other types.
 
-import { types, type CustomTypesConfig } from "pg";
+import type { CustomTypesConfig } from "pg";
 
-const BOOLEAN_ARRAY = 1000;
+export const ownParsers: CustomTypesConfig = { getTypeParser: () => String };
 
-const PARSERS = new Map<number, (text: string) => unknown>([
-  [types.builtins.BOOL, (text) => text === "t"],
-  [BOOLEAN_ARRAY, (text) => text.slice(1, -1).split(",").map((it) => it === "t")],
-  [types.builtins.INT4, Number],
-  [types.builtins.JSONB, JSON.parse],
-]);
+/** Reads a boolean that was cast to text. */
+export const isTrue = (text: string | undefined): boolean => text === "true";
 
-export const ownParsers: CustomTypesConfig = {
-  getTypeParser: (oid, format) => (format === "binary" ? types.getTypeParser(oid, format) : (PARSERS.get(oid) ?? String)),
-};
+/** Reads an array of booleans that was cast to text. */
+export const booleansOf = (text: string): boolean[] => text.slice(1, -1).split(",").map((it) => it === "t");

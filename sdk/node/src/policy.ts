@@ -1,7 +1,6 @@
 import { wrongType } from "./errors.js";
+import { ISOLATION_LEVELS, type Isolation } from "./isolation.js";
 import { MAX_INTERVAL_MS, MAX_TIMER_MS } from "./time.js";
-
-const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
 
 /** `console`, pino, winston and NestJS's Logger all fit. */
 export interface Logger {
@@ -15,7 +14,10 @@ export interface Options {
   backoffMs?: number | undefined;
   /** A polled message comes back this long after a crash. The default is 30 seconds. */
   leaseMs?: number | undefined;
-  /** A handler that runs longer has failed: its signal is aborted, and its transaction ends. The default is no limit. */
+  /**
+   * A handler that runs longer has failed: its signal is aborted, and its transaction ends. The default is ten leases,
+   * but at least five minutes.
+   */
   timeoutMs?: number | undefined;
   /**
    * How many messages may share a transaction in processBatch() and work(). The default is 1, or 500 for a bulk() handler.
@@ -32,7 +34,7 @@ export interface Options {
   /** This long after the stop, work() and consume() cancel their handlers, which uses no attempt. The default is no limit. */
   shutdownTimeoutMs?: number | undefined;
   /** The level of the transactions in which handlers run. The default is that of the connection. */
-  isolation?: (typeof ISOLATION_LEVELS)[number] | undefined;
+  isolation?: Isolation | undefined;
   /** The inbox's schema. The default is `inbox`. */
   schema?: string | undefined;
   /** Gets the warnings. The default is `console`. */

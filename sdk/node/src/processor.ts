@@ -7,14 +7,16 @@ import { decisionOf, Postpone } from "./decisions.js";
 import { isConflict, isInterruption, kindOf, mayBeInvalid, noteRecord } from "./errors.js";
 import type { Runner } from "./handler.js";
 import { BATCH_LIMITS, type Inbox } from "./inbox.js";
+import { isStronger, NeedsIsolation, type Isolation } from "./isolation.js";
+import type { ListLength } from "./list-length.js";
 import type { Loan } from "./loan.js";
-import { logFailure, warnOnce } from "./log.js";
+import { debugFailure, logFailure, warnOnce } from "./log.js";
 import { payloadBytes, type Job } from "./message.js";
 import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
 import { splitAfterFailure, splitAfterOutage } from "./search.js";
 import { Span } from "./telemetry.js";
 import { nextIteration, now } from "./time.js";
-import { isOutage, type Transaction } from "./transaction.js";
+import { isOutage, type Modes, type Transaction } from "./transaction.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
 export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_letter";
@@ -34,9 +36,17 @@ const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or mor
 /** Limits the size of #losses. If another process finishes one of its messages, nothing removes that entry. */
 const MAX_LOSSES = 10_000;
 
+/** How many messages may share a transaction. All processors of a consumer have the same `lists`. */
+export interface Sizes {
+  readonly batches: BatchSize;
+  readonly lists: ListLength;
+}
+
 export class Processor {
   readonly inbox: Inbox;
   readonly #size: BatchSize;
+  readonly #lists: ListLength;
+  readonly #joinsBegin: boolean;
   readonly #runner: Runner;
   readonly #settings: Settings;
   /** The open transactions, each with the time at which its running handler has started. */
@@ -45,16 +55,19 @@ export class Processor {
   readonly #losses = new Map<string, number>();
   #cancellation: Error | undefined;
 
-  constructor(inbox: Inbox, runner: Runner, settings: Settings, size: BatchSize) {
+  /** `joinsBegin` is the mode of the transactions that have a single message. */
+  constructor(inbox: Inbox, runner: Runner, settings: Settings, { batches, lists }: Sizes, { joinsBegin = false }: Pick<Modes, "joinsBegin">) {
     this.inbox = inbox;
-    this.#size = size;
+    this.#size = batches;
+    this.#lists = lists;
+    this.#joinsBegin = joinsBegin;
     this.#runner = runner;
     this.#settings = settings;
   }
 
   /** How many messages the next transaction may have. */
   get size(): number {
-    return this.#settings.isBulk ? this.#settings.batchSize : this.#size.current;
+    return this.#settings.isBulk ? this.#lists.current : this.#size.current;
   }
 
   get isCancelled(): boolean {
@@ -85,6 +98,7 @@ export class Processor {
     const span = this.#newSpan(job);
     try {
       const outcome = await span.run(() => this.#processAlone(job, span, connected));
+      if (outcome === "processed" || outcome === "not_taken") this.#lists.afterFinished(1);
       span.end(outcome);
       return outcome;
     } catch (error) {
@@ -136,22 +150,25 @@ export class Processor {
     this.#losses.delete(job.key);
     let taken: Transaction | undefined;
     try {
-      return await this.#transact(connected, async (transaction) => {
+      return await this.#transact([job], connected, async (transaction) => {
         if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
         taken = transaction;
         await this.#finish(transaction, [await this.#handle(transaction, [job])]);
         return "processed";
-      });
+      }, { joinsBegin: this.#joinsBegin });
     } catch (error) {
       if (this.#cancellation) throw this.#cancellation;
+      if (raiseIsolation([job], error)) return this.#processAlone(job, span);
+      if (taken && !isBlameless(error, true)) this.#lists.afterFailure();
       const decision = decisionOf(error);
       if (decision instanceof Postpone) return this.#postpone(job, Math.max(decision.delayMs, MIN_DELAY_MS));
       span.fail(error);
       job.hasConflicted = isConflict(error);
       if (isBlameless(error, taken !== undefined)) return this.#logged(job, error, await this.#postpone(job, OUTAGE_DELAY_MS));
       // Any other error of inbox_take may recur for ever. For a broker's message, we throw it, so that the growing lag
-      // shows the problem. A postponement would hide it (W10).
-      if (!taken && !job.isPolled && !mayBeInvalid(error)) throw error;
+      // shows the problem. A postponement would hide it (W10). BEGIN can also refuse the level for which the handler has
+      // asked, if a hook of the pool has already run a query, and that is the handler's failure.
+      if (!taken && !job.isPolled && !job.isolation && !mayBeInvalid(error)) throw error;
       const lost = taken?.lost;
       return this.fail(job, error, lost).catch((refusal) => {
         if (this.#losses.size === MAX_LOSSES) this.#losses.clear();
@@ -171,7 +188,7 @@ export class Processor {
     const spans = new Map<Job, Span>();
     let running: Job | undefined;
     try {
-      const areTaken = await this.#transact(connected, async (transaction, [before]) => {
+      const areTaken = await this.#transact(jobs, connected, async (transaction, [before]) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
         const loans: Loan[] = [];
         for (const job of jobs.filter((_, index) => results[index])) {
@@ -184,7 +201,7 @@ export class Processor {
         running = undefined;
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
-      }, BATCH_LIMITS);
+      }, { setUp: BATCH_LIMITS });
       this.#size.afterBatch(generation, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
@@ -194,6 +211,8 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
+      debugFailure(this.#settings, (running ? [running] : jobs).map((it) => it.message), error);
+      if (running && raiseIsolation([running], error)) return [];
       this.#size.afterFailedBatch(generation, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.#size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
@@ -216,12 +235,15 @@ export class Processor {
       return areTaken.map((it) => (it ? "processed" : "not_taken"));
     };
     try {
-      const outcomes = await span.run(() => this.#transact(connected, takeAndHandle));
+      const outcomes = await span.run(() => this.#transact(jobs, connected, takeAndHandle));
+      this.#lists.afterFinished(jobs.length);
       span.end(taken.length > 0 ? "processed" : "not_taken", outcomes);
       return outcomes;
     } catch (error) {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
+      debugFailure(this.#settings, jobs.map((it) => it.message), error);
+      if (raiseIsolation(jobs, error)) return [];
       for (const job of jobs) job.hasConflicted = isConflict(error);
       if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
       else splitAfterFailure(jobs, error);
@@ -243,15 +265,22 @@ export class Processor {
   }
 
   async #transact<T>(
+    jobs: Job[],
     connected: Transaction | undefined,
     work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>,
-    setUp?: string,
+    { setUp, joinsBegin }: Modes = {},
   ): Promise<T> {
     const transaction = connected ?? (await this.inbox.connect());
     if (this.#cancellation) void transaction.kill();
     this.#open.set(transaction, {});
-    const modes = { isolation: this.#settings.isolation, setUp };
+    const modes = { isolation: this.#isolationOf(jobs), setUp, joinsBegin };
     return transaction.run((shown) => work(transaction, shown), modes).finally(() => this.#open.delete(transaction));
+  }
+
+  #isolationOf(jobs: Job[]): Isolation | undefined {
+    let level = this.#runner.lastIsolation ?? this.#settings.isolation;
+    for (const { isolation } of jobs) if (isolation && isStronger(isolation, level)) level = isolation;
+    return level;
   }
 
   #newSpan(job: Job): Span {
@@ -281,8 +310,19 @@ export class Processor {
 
   #logged(job: Job, error: unknown, outcome: Outcome): Outcome {
     logFailure(this.#settings, job.message, error, outcome);
+    debugFailure(this.#settings, [job.message], error);
     return outcome;
   }
+}
+
+/**
+ * Returns whether the jobs must be repeated, because their handler needs a stronger isolation level. That happens only
+ * once for each level, even if a wrapper of the pool keeps it from taking effect.
+ */
+function raiseIsolation(jobs: Job[], error: unknown): boolean {
+  if (!(error instanceof NeedsIsolation) || jobs.some((it) => !isStronger(error.level, it.isolation))) return false;
+  for (const job of jobs) job.isolation = error.level;
+  return true;
 }
 
 /**

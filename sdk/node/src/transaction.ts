@@ -6,6 +6,7 @@ import { chainOf, sqlstateOf } from "./errors.js";
 import { log } from "./log.js";
 import { ownParsers } from "./parsers.js";
 import type { Logger, Options } from "./policy.js";
+import { Session } from "./session.js";
 import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from "./time.js";
 
 /**
@@ -26,6 +27,11 @@ function sendCommit(client: PoolClient & { connectionParameters?: PoolConfig }):
   } finally {
     parameters.query_timeout = timeout;
   }
+}
+
+/** Several statements have a result each. */
+function rowsOf<Row extends QueryResultRow>(results: QueryResult<Row> | QueryResult<Row>[]): Row[] {
+  return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
 }
 
 const refusals = new WeakSet<object>();
@@ -94,6 +100,17 @@ export interface Modes extends Pick<Options, "isolation"> {
   isLocal?: boolean;
   /** Statements to send after BEGIN. The transaction's work gets their rows. */
   setUp?: string;
+  /**
+   * Whether BEGIN may share a round trip with the work's first statement, which must be a call of queryPrepared(). A dead
+   * connection is then noticed only at that statement's longer deadline, so only a loop with a backlog should ask for it.
+   */
+  joinsBegin?: boolean;
+}
+
+/** A statement that each message needs. Its first row must have the backend's process id as `pid`. */
+export interface Prepared {
+  readonly name: string;
+  readonly text: string;
 }
 
 /** A transaction on a connection of the pool. */
@@ -112,6 +129,9 @@ export class Transaction {
    */
   hasRunHandler = false;
   readonly #database: Database;
+  readonly #session: Session;
+  /** The BEGIN that goes with the next statement. */
+  #unsentBegin: string | undefined;
   #isCommitting = false;
   #state: "open" | "released" | "discarded" = "open";
   #killed: Promise<void> | undefined;
@@ -145,6 +165,7 @@ export class Transaction {
 
   private constructor(database: Database, client: PoolClient) {
     this.#database = database;
+    this.#session = Session.of(database.pool, client);
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
@@ -191,10 +212,12 @@ export class Transaction {
    * With testPool, the modes are ignored: a savepoint cannot change the isolation level, and local settings would
    * outlast it.
    */
-  async #begin({ isolation, isLocal, setUp }: Modes): Promise<QueryResultRow[]> {
+  async #begin({ isolation, isLocal, setUp, joinsBegin }: Modes): Promise<QueryResultRow[]> {
     const { pool, testPool } = this.#database;
     if (testPool) return this.query(IN_TEST.begin).catch(explainMissingTest);
-    await explainingBegin(pool, this.query(isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`));
+    const begin = isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`;
+    if (joinsBegin && this.#session.canJoinBegin) this.#unsentBegin = begin;
+    else await explainingBegin(pool, this.query(begin));
     const settings = [isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; ");
     return settings ? this.query(settings) : [];
   }
@@ -214,11 +237,29 @@ export class Transaction {
   }
 
   async query<Row extends QueryResultRow>(text: string, values: unknown[] = [], deadlineMs = DEADLINE_MS): Promise<Row[]> {
-    const results = await this.#send<Row>(text, values, deadlineMs);
-    return Array.isArray(results) ? results.flatMap((it) => it.rows) : results.rows;
+    return rowsOf(await this.#send<Row>(text, values, deadlineMs));
   }
 
-  async #send<Row extends QueryResultRow>(text: string, values: unknown[], deadlineMs: number): Promise<QueryResult<Row>> {
+  /** Returns the statement's first row. It is prepared only if the connection keeps it: see session.ts. */
+  async queryPrepared({ name, text }: Prepared, values: unknown[], deadlineMs: number): Promise<QueryResultRow | undefined> {
+    const isNamed = this.#session.canPrepare;
+    try {
+      const [row] = rowsOf(await this.#send(text, values, deadlineMs, isNamed ? name : undefined));
+      this.#session.noteAnswer(row?.pid);
+      return row;
+    } catch (error) {
+      // The statement is missing, or exists already, so the session is not the one that we took it for.
+      if (isNamed && /^(26000|42P05)$/.test(sqlstateOf(error) ?? "")) {
+        this.#session.noteLostStatement();
+        outages.add(Object(error));
+      }
+      throw error;
+    }
+  }
+
+  async #send<Row extends QueryResultRow>(text: string, values: unknown[], deadlineMs: number, name?: string): Promise<QueryResult<Row>> {
+    const begin = this.#unsentBegin;
+    this.#unsentBegin = undefined;
     this.#checkUsable();
     let silence: Error | undefined;
     let verdict: NodeJS.Immediate | undefined;
@@ -232,9 +273,11 @@ export class Transaction {
     // sockets after the timers and before the immediates, so we give up only in an immediate.
     const timer = deadlineMs === Infinity ? undefined : after(deadlineMs, () => (verdict = setImmediate(giveUp)));
     try {
+      if (text === "COMMIT") return await sendCommit(this.client);
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
-      const query = values.length > 0 ? { text, values, types: ownParsers } : text;
-      return await (text === "COMMIT" ? sendCommit(this.client) : this.client.query<Row>(query));
+      if (values.length === 0) return await this.client.query<Row>(text);
+      const query = { name, text, values, types: ownParsers };
+      return await (begin === undefined ? this.client.query<Row>(query) : this.#session.sendAfterBegin(begin, query));
     } catch (error) {
       // If the database is read-only (25006) or short of resources (class 53), that is an outage. The exception is a
       // COMMIT that runs a handler's deferred triggers, because the message may then be the cause.

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { bulk, Permanent, Postpone, type Delivery, type Handler, type Message } from "sequential-inbox";
+import { internal } from "./internals.js";
 import { billing, book, INSERT, ledger, memoryLogger, pool, workUntil } from "./support.js";
 
 const messages = (length: number, from = 0): Delivery[] => Array.from({ length }, (_, index) => ({ id: from + index }));
@@ -100,6 +101,29 @@ test("if every message fails, hints at most double the transactions and the mess
   const hinted = (await search(40, () => true, (about) => new Permanent("no", { about }))).lengths;
   const sum = (lengths: number[]): number => lengths.reduce((a, b) => a + b);
   assert(hinted.length <= 2 * plain.length && sum(hinted) <= 2 * sum(plain), `${hinted} against ${plain}`);
+});
+
+test("the length of lists follows the runs between failures", () => {
+  const lengths = new (internal("list-length").ListLength)(500);
+  const after = (finished: number, hasFailed: boolean): number => {
+    lengths.afterFinished(finished);
+    if (hasFailed) lengths.afterFailure();
+    return lengths.current;
+  };
+  const seen = [after(300, false), after(0, true), after(60, true), after(600, false), after(900, false), after(0, true), after(1500, false)];
+  assert.deepEqual(seen, [500, 100, 80, 200, 500, 500, 500]);
+  for (let count = 0; count < 20; count++) lengths.afterFailure();
+  assert.equal(lengths.current, 32);
+});
+
+test("lists are short after a failure, and have their full length again when the failures have ended", async () => {
+  const consumer = billing(bulk((db, list) => (list[0].id === "bad" ? Promise.reject(new Error()) : bookLength(db, list))), { batchSize: 50 });
+  await consumer.process({ id: "bad" });
+  await consumer.processBatch(messages(40));
+  assert.deepEqual(await ledger(), ["32", "8"]);
+  await consumer.processBatch(messages(110, 40));
+  await consumer.processBatch(messages(50, 150));
+  assert.equal((await ledger()).at(-1), "50");
 });
 
 test("an error with a hint keeps its cause, and does not print the message", () => {

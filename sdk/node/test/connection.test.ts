@@ -111,15 +111,15 @@ test("at repeatable read, a lost update is a conflict", async () => {
   assert.deepEqual([await consumer.process({ id: "m" }), await ledger()], ["retry", ["rival"]]);
 });
 
-test("a nested transaction that asks for another isolation level is logged once", async () => {
+test("a nested transaction that asks for a stronger isolation level is logged once, and a weaker one never", async () => {
   const logger = memoryLogger();
   const consumer = billing(async (db) => {
     for (const isolationLevel of ["repeatable read", "serializable"] as const) await drizzle(db).transaction(async () => {}, { isolationLevel });
     await drizzle(db).transaction((tx) => tx.setTransaction({ isolationLevel: "read committed" }));
   }, { isolation: "repeatable read", logger });
   assert.deepEqual(await consumer.processBatch([{ id: 1 }, { id: 2 }]), ["processed", "processed"]);
-  const line = (level: string) => `billing: a nested transaction asks for ${level}, but runs at repeatable read: set the option isolation`;
-  assert.deepEqual(logger.lines, [line("serializable"), line("read committed")]);
+  assert.equal(logger.lines.length, 1);
+  assert.match(logger.lines[0], /asks for serializable, but runs at repeatable read: the handler is repeated at that level/);
 });
 
 test("put within a client's transaction commits or rolls back with it, in a pool of one", async (t) => {

@@ -22,7 +22,7 @@ const running = new AbortController().signal;
 /** `deliver` returns whether all records were acknowledged. */
 function pollsOf(consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } {
   const offsets = new Offsets(false);
-  const polls = new Polls(consumer, identify, offsets, running);
+  const polls = new Polls(consumer, identify, offsets, { group: "shop", halt: running, fail: assert.ifError });
   return {
     async deliver(records, stop) {
       await polls.deliver(records.map((it) => ({ record: it, ticket: offsets.read(it) })), stop);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import type { Socket } from "node:net";
 import { test } from "node:test";
 import pg from "pg";
-import { Consumer, Permanent, Postpone } from "sequential-inbox";
+import { Consumer, Permanent, Postpone, type Message } from "sequential-inbox";
 import { billing, book, column, connectionString, drain, lastError, ledger, pool } from "./support.js";
 
 test("a field of the wrong type is refused before any SQL", async () => {
@@ -155,6 +155,49 @@ test("a handler that changes its message does not change what is stored", async 
   }, { backoffMs: 0 });
   await consumer.process({ id: "m", payloadText: "{}" });
   assert.deepEqual((await consumer.poll(1)).map((it) => [it.id, it.payloadText]), [["m", "{}"]]);
+});
+
+const NEW = Buffer.from("new");
+const changes: [Partial<Message>, expected: string | null][] = [
+  [{}, "old"],
+  [{ payload: NEW }, "new"],
+  [{ payloadText: "new" }, "new"],
+  [{ payload: NEW, payloadText: null }, "new"],
+  [{ payload: undefined, payloadText: "old" }, "old"],
+  [{ payload: null }, null],
+];
+
+for (const original of [{ payload: Buffer.from("old") }, { payloadText: "old" }]) {
+  test(`at each attempt, a handler gets ${Object.keys(original)} as bytes, and its copy has what it has changed`, async () => {
+    const seen: unknown[] = [];
+    const mail = new Consumer(pool, "mail", async (_, { payload }) => seen.push(payload && String(payload)));
+    let count = 0;
+    const consumer = billing(async (_, message) => {
+      for (const [change] of changes) {
+        await mail.process({ ...message, ...change, id: count++ });
+        await mail.put({ ...message, ...change, id: count++ });
+        await drain(mail);
+      }
+      assert.equal(message.attempts, 1);
+    }, { backoffMs: 0 });
+    await consumer.process({ id: "m", ...original });
+    await drain(consumer);
+    const ofAttempt = changes.flatMap(([, it]) => [it, it]);
+    assert.deepEqual(seen, [...ofAttempt, ...ofAttempt]);
+  });
+}
+
+test("the pool's option binary does not garble the inbox's results", async (t) => {
+  t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
+  const binary = new pg.Pool({ connectionString, binary: true } as pg.PoolConfig);
+  t.after(() => binary.end());
+  await pool.query("SELECT inbox.inbox_declare_sequence('binary', ordering => 'position')");
+  const consumer = new Consumer(binary, "binary", async () => {}, { batchSize: 4 });
+  assert.deepEqual(await consumer.processBatch([1, 2, 2, 1].map((id) => ({ id }))), ["processed", "processed", "not_taken", "not_taken"]);
+  await consumer.put({ id: "é", context: "c", position: 1, payloadText: "é", headers: { trace: "é" } });
+  await pool.query("UPDATE inbox.sequenced_message SET attempts = 200");
+  const [{ id, position, payloadText, headers, attempts, alone }] = await consumer.poll(1);
+  assert.deepEqual([id, position, payloadText, headers, attempts, alone], ["é", "1", "é", { trace: "é" }, 200, false]);
 });
 
 for (const format of ["hex", "escape"]) {

@@ -184,7 +184,7 @@ test("a task that is stuck in its login holds up neither a message nor the stop"
   const consumer = new Consumer(own, "billing", book, concurrent);
   t.mock.method(consumer, "work", async () => {}); // so that only tasks connect
   const connect = t.mock.method(own, "connect");
-  connect.mock.mockImplementationOnce(() => new Promise(() => {}));
+  connect.mock.mockImplementationOnce(() => new Promise(() => {}), 1); // the first call counts the start
   broker.send(0, records("a1 b1"));
   const service = new Service(t, consumer, broker.options);
   await service.until(() => broker.committed[0] === 2);

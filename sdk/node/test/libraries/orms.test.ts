@@ -190,12 +190,13 @@ test("Knex: a handler that rolls back without an error, or fails after its commi
   assert.deepEqual([await consumer.processBatch([{ id: "rolls back" }, { id: "commits" }]), await ledger()], [["retry", "retry"], []]);
 });
 
-test("Prisma: its extensions apply, its timeout does not, and another isolation level is logged", async () => {
+test("Prisma: its extensions apply, its timeout does not, and it gets its isolation level", async () => {
   const transactionOptions = { maxWait: 1, timeout: 1, isolationLevel: "Serializable" } as const;
   const create = (pool: pg.Pool) => new PrismaClient({ adapter: new PrismaPg(pool), transactionOptions }).$extends({ client: { $name: () => "extended" } });
   const logger = memoryLogger();
   const consumer = billing(withPrisma(create, async (tx) => {
     await tx.$executeRaw`SELECT pg_sleep(0.02)`;
+    assert.deepEqual(await tx.$queryRaw`SELECT current_setting('transaction_isolation') AS level`, [{ level: "serializable" }]);
     await tx.ledger.create({ data: { messageId: tx.$name() } });
   }), { logger });
   assert.deepEqual([await consumer.process({ id: "m" }), await ledger()], ["processed", ["extended"]]);

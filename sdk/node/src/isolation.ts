@@ -1,0 +1,25 @@
+// Gives a handler the isolation level for which it asks in a nested transaction.
+//
+// A transaction's level cannot change after its first query, which is our take. If the handler asks for a stronger one,
+// it is therefore rolled back and repeated at that level. The next transaction begins at the level for which the last
+// handler has asked. Handlers that always ask are then repeated only once, and a rare one does not slow the others down.
+
+/** From the weakest to the strongest. PostgreSQL runs READ UNCOMMITTED as READ COMMITTED. */
+export const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;
+
+export type Isolation = (typeof ISOLATION_LEVELS)[number];
+
+export const isStronger = (level: string | undefined, than: string | undefined): boolean => rankOf(level) > rankOf(than);
+
+const rankOf = (level: string | undefined): number => ISOLATION_LEVELS.findIndex((it) => it === level);
+
+/** Fails a handler's transaction, which is then repeated at `level` without using an attempt. */
+export class NeedsIsolation extends Error {
+  override name = "NeedsIsolation";
+  readonly level: Isolation;
+
+  constructor(level: Isolation) {
+    super(`the handler asks for the isolation level ${level}, but its transaction has begun at a weaker one`);
+    this.level = level;
+  }
+}

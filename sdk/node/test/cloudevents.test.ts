@@ -1,0 +1,37 @@
+// The cases that all clients share.
+
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import type { Message } from "sequential-inbox";
+import { identify, read } from "sequential-inbox/cloudevents";
+
+interface Case {
+  name: string;
+  headers: Record<string, string>;
+  payload: string | null;
+  id?: string;
+  attributes?: Record<string, string>;
+  data?: string | null;
+  error?: string;
+}
+
+const cases: Case[] = JSON.parse(readFileSync("../../../../tests/conformance/cloudevents.json", "utf8"));
+const bytesOf = (text: string | null = null): Buffer | null => (text === null ? null : Buffer.from(text));
+
+for (const { name, headers, payload, id, attributes, data, error } of cases) {
+  test(`CloudEvents: ${name}`, () => {
+    const message: Message = { id: null, context: "key", type: "topic", headers, payload: bytesOf(payload) };
+    if (error === undefined) {
+      assert.deepEqual(read(message), { attributes, data: bytesOf(data) });
+      assert.deepEqual(identify(message), { ...message, id, type: attributes?.type });
+    } else {
+      for (const call of [read, identify]) assert.throws(() => call(message), (it) => it instanceof SyntaxError && it.message.includes(error));
+    }
+  });
+}
+
+test("CloudEvents: an error quotes no data", () => {
+  const message = { id: null, headers: { "content-type": "application/cloudevents+json" }, payload: Buffer.from("secret") };
+  assert.throws(() => read(message), (it: Error) => !it.message.includes("secret") && it.cause === undefined);
+});

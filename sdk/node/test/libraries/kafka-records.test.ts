@@ -1,0 +1,122 @@
+// What consume() makes of unusual records, and what an ordinary one costs.
+
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { test } from "node:test";
+import pg from "pg";
+import { Consumer, Permanent, type Message } from "sequential-inbox";
+import { billing, book, column, connectionString, ledger, memoryLogger, pool } from "../support.js";
+import { Broker, TIMESTAMP } from "./broker.js";
+import { afterHeartbeats, booked, many, records } from "./scenes.js";
+import { Service } from "./service.js";
+
+for (const concurrency of [1, 4]) {
+  test(`a record that identify cannot parse holds its key back, unlike Permanent, with a concurrency of ${concurrency}`, async (t) => {
+    const broker = await Broker.start(t);
+    broker.send(0, records("a1 a2 a3 b1 b2"));
+    const service = new Service(t, billing(book, { concurrency }), broker.options, {
+      identify(message) {
+        if (message.id === "a2") throw new SyntaxError("no €", { cause: new Error("x".repeat(3000)) });
+        if (message.id === "b1") throw new Permanent("given up");
+        return message;
+      },
+    });
+    await service.until(() => broker.committed[0] === 5);
+    assert.deepEqual((await ledger()).sort(), ["a1", "b2"]);
+    const errors = await column("SELECT last_error FROM inbox.inbox_messages WHERE status = 'dead' ORDER BY 1");
+    assert.deepEqual(errors, ["Permanent: given up", "SyntaxError: no \\u{20ac}\nCaused by: Error: ".padEnd(2000, "x")]);
+  });
+
+  test(`a key without a sequence ends the loop, with a concurrency of ${concurrency}`, async (t) => {
+    const broker = await Broker.start(t);
+    broker.send(0, [{ id: "keyless" }, ...records("a1 a2")]);
+    const service = new Service(t, new Consumer(pool, "undeclared", book, { concurrency }), broker.options);
+    await assert.rejects(service.ended, /the record orders-0@1 has a context.*declare the consumer's sequence, or drop the context in identify/);
+    assert(broker.committed[0] <= 1 && (await ledger()).every((it) => it === "keyless"));
+  });
+
+  test(`what identify enters in an AsyncLocalStorage reaches no handler, with a concurrency of ${concurrency}`, async (t) => {
+    const [broker, tenant, seen] = [await Broker.start(t), new AsyncLocalStorage<unknown>(), [] as unknown[]];
+    const identify = (message: Message): Message => {
+      seen.push(tenant.getStore());
+      tenant.enterWith(message.context);
+      return message;
+    };
+    broker.send(0, records("a1 b1"));
+    const consumer = billing(async () => seen.push(tenant.getStore()), { concurrency });
+    await tenant.run("shop", () => new Service(t, consumer, broker.options, { identify })).until(() => broker.committed[0] === 2);
+    assert.deepEqual(seen, Array(4).fill("shop"));
+  });
+
+  test(`the third start at a record stores up to a poll with a new message, with a concurrency of ${concurrency}`, async (t) => {
+    const [broker, logger, name] = [await Broker.start(t), memoryLogger(), "é".repeat(256)];
+    const stored: unknown[] = [];
+    const consumer = new Consumer(pool, name, async (db, message) => {
+      if (message.messageId) stored.push(message.id);
+      await book(db, message);
+    }, { concurrency, logger });
+    for (const [start, count] of [50, 150, 350].entries()) {
+      assert.deepEqual([stored, logger.lines], [[], []], `before start ${start + 1}`);
+      broker.send(0, many(count, {}).slice(broker.partitions[0].records.length));
+      broker.partitions[0].committed = -1; // as if the process had crashed before its first commit
+      const service = new Service(t, consumer, broker.options);
+      await service.until(async () => broker.committed[0] === count && (await ledger()).length === count);
+      await service.stop();
+    }
+    assert(stored.includes("m150") && stored.length <= 100, `${stored}`);
+    assert.equal(logger.lines.filter((it) => it.includes("the third start at the record orders-0@0")).length, 1);
+  });
+}
+
+test("a message has its record's timestamp, also on a retry", async (t) => {
+  const [broker, seen] = [await Broker.start(t), [] as unknown[]];
+  broker.send(0, [{ id: "m", headers: { kafka_timestamp: "the producer's" } }]);
+  const consumer = billing(async (_, { headers, attempts }) => {
+    seen.push(headers?.kafka_timestamp);
+    assert.equal(attempts, 1);
+  }, { backoffMs: 0 });
+  await new Service(t, consumer, broker.options).until(() => seen.length === 2);
+  assert.deepEqual(seen, [String(TIMESTAMP), String(TIMESTAMP)]);
+});
+
+test("the offset passes a transaction's marker, but only behind finished records", async (t) => {
+  const broker = await Broker.start(t);
+  let release = (): void => {};
+  const released = new Promise<void>((resolve) => (release = resolve));
+  t.after(release);
+  broker.send(0, records("a1"));
+  const service = new Service(t, billing(() => released, { concurrency: 2 }), broker.options);
+  await service.until(() => broker.partitions[0].fetched === 1);
+  broker.send(0, [{ id: "marker", isMarker: true }]);
+  await service.until(() => broker.partitions[0].fetched === 2);
+  await afterHeartbeats(service, broker);
+  assert.equal(broker.committed[0], -1);
+  release();
+  await service.until(() => broker.committed[0] === 2);
+});
+
+for (const isWrapped of [false, true]) {
+  const name = isWrapped ? "a wrapper of query sees each BEGIN" : "BEGIN shares the take's round trip";
+  test(`in a backlog, ${name}, and a failure is rolled back`, async (t) => {
+    t.mock.method(performance, "now", () => 0); // on a busy machine, a connection would seem idle
+    const [broker, own] = [await Broker.start(t), new pg.Pool({ connectionString, max: 2 })];
+    t.after(() => void own.end());
+    const counts = { trips: 0, statements: 0 };
+    own.on("connect", (client) => {
+      client.connection.on("readyForQuery", () => counts.trips++).on("commandComplete", () => counts.statements++);
+      if (isWrapped) client.query = client.query.bind(client);
+    });
+    const seen: (typeof counts)[] = [];
+    const consumer = new Consumer(own, "billing", async (db, message) => {
+      seen.push({ ...counts });
+      await book(db, message);
+      assert.notEqual(message.id, "a6");
+    }, { concurrency: 2 });
+    t.mock.method(consumer, "work", async () => {}); // so that only tasks send statements
+    broker.send(0, records("a1 a2 a3 a4 a5 a6 b1"));
+    const service = new Service(t, consumer, broker.options);
+    await booked(service, 6);
+    assert.deepEqual([seen[4].trips - seen[3].trips, seen[4].statements - seen[3].statements], [isWrapped ? 5 : 4, 5]);
+    assert.deepEqual(await ledger(), ["a1", "a2", "a3", "a4", "a5", "b1"]);
+  });
+}
