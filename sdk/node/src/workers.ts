@@ -208,7 +208,7 @@ export class Workers {
    * keeps all other polls of the process from starting (W20).
    */
   async #poll(workers: number, start: Start): Promise<Job | undefined> {
-    const { size } = this.#processor;
+    const size = this.#settings.isBulk ? this.#settings.batchSize : this.#processor.size;
     await this.#leases.giveBackOwed();
     this.#trickle.beginPoll();
     this.#hadResult ||= this.#mayHaveMissed; // busy until this poll has ended
