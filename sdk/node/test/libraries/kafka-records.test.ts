@@ -7,7 +7,7 @@ import pg from "pg";
 import { Consumer, Permanent, type Message } from "sequential-inbox";
 import { billing, book, column, connectionString, ledger, memoryLogger, pool } from "../support.js";
 import { Broker, TIMESTAMP } from "./broker.js";
-import { afterHeartbeats, booked, many, records } from "./scenes.js";
+import { afterHeartbeats, booked, records } from "./scenes.js";
 import { Service } from "./service.js";
 
 for (const concurrency of [1, 4]) {
@@ -55,15 +55,19 @@ for (const concurrency of [1, 4]) {
       if (message.messageId) stored.push(message.id);
       await book(db, message);
     }, { concurrency, logger });
-    for (const [start, count] of [50, 150, 350].entries()) {
-      assert.deepEqual([stored, logger.lines], [[], []], `before start ${start + 1}`);
-      broker.send(0, many(count, {}).slice(broker.partitions[0].records.length));
-      broker.partitions[0].committed = -1; // as if the process had crashed before its first commit
+    // Each start has the ids of its later polls. Its first poll has the records that have run before.
+    for (const polls of [["m1"], ["m2"], ["m3", "m4"]]) {
+      const [partition] = broker.partitions;
+      partition.committed = -1; // as if the process had crashed before its first commit
       const service = new Service(t, consumer, broker.options);
-      await service.until(async () => broker.committed[0] === count && (await ledger()).length === count);
+      await service.until(() => partition.committed === (partition.records.length || -1));
+      for (const id of polls) {
+        broker.send(0, [{ id }]);
+        await service.until(async () => partition.committed === partition.records.length && (await ledger()).includes(id));
+      }
       await service.stop();
     }
-    assert(stored.includes("m150") && stored.length <= 100, `${stored}`);
+    assert.deepEqual([await ledger(), stored], [["m1", "m2", "m3", "m4"], ["m3"]]);
     assert.equal(logger.lines.filter((it) => it.includes("the third start at the record orders-0@0")).length, 1);
   });
 }
