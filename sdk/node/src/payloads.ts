@@ -4,19 +4,21 @@
 // may then pass on a copy in which it has replaced only one of the two. To tell which, each message that we hand out
 // with both remembers them under a symbol, which a spread copies.
 
-import type { Message } from "./message.js";
 import { bytesOf, validText } from "./text.js";
 
-type Payloads = Pick<Message, "payload" | "payloadText">;
+interface Payloads {
+  payload?: Buffer | null;
+  payloadText?: string | null;
+}
 
 const HANDED_OUT = Symbol("handed out");
 
 /** The value is a function, so that a log of the message does not print its payload twice. */
 type Marked = Payloads & { [HANDED_OUT]?: () => Payloads };
 
-export function handOut(message: Message & Marked): Message {
+export function handOut<Message extends Payloads>(message: Message): Message {
   const { payload, payloadText } = message;
-  if (typeof payloadText === "string") message[HANDED_OUT] = () => ({ payload, payloadText });
+  if (typeof payloadText === "string") (message as Marked)[HANDED_OUT] = () => ({ payload, payloadText });
   return message;
 }
 
