@@ -186,19 +186,27 @@ RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     ring_name text := @extschema@._inbox_stream_name(type);
-    others    record;
+    others    text[];     -- where else the message has a claim: in a row, or maybe in a run of packed ones
 BEGIN
     IF NOT @extschema@._inbox_insert_plain_claim(ring_name, key) THEN
         RETURN false;
+    ELSIF may_be_plain THEN
+        others := ARRAY(
+            SELECT 'row' FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key
+            UNION ALL
+            SELECT 'row' FROM @extschema@._inbox_plain_claim c
+            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key
+            UNION ALL
+            SELECT 'run' FROM @extschema@.inbox_claim_run r WHERE r.id >= 0 AND (type = ANY (r.names)) IS NOT FALSE);
+    ELSE
+        others := ARRAY(
+            SELECT 'row' FROM @extschema@.sequential_inbox_idempotence c
+            WHERE c.message_type = type AND c.idempotence_id = key);
     END IF;
-    SELECT EXISTS (SELECT FROM @extschema@.sequential_inbox_idempotence c
-            WHERE c.message_type = type AND c.idempotence_id = key) AS in_table,
-        may_be_plain AND EXISTS (SELECT FROM @extschema@._inbox_plain_claim c
-            WHERE c.place < 3 AND c.consumer = type AND c.message_id = key) AS in_ring,
-        may_be_plain AND EXISTS (SELECT FROM @extschema@.inbox_claim_run r
-            WHERE r.id >= 0 AND (type = ANY (r.names)) IS NOT FALSE) AS may_be_packed
-    INTO others;
-    IF others.in_table OR others.in_ring OR others.may_be_packed AND @extschema@._inbox_is_packed(type, key) THEN
+    IF others = '{}' THEN
+        RETURN true;
+    ELSIF 'row' = ANY (others) OR @extschema@._inbox_is_packed(type, key) THEN
         PERFORM @extschema@._inbox_delete_plain_claim(ring_name, key, true);
         RETURN false;
     END IF;

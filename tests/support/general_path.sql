@@ -1,6 +1,7 @@
 -- Turns the ordinary path off. Run it after inbox.sql. All tests of the rules must pass with the general path alone.
 CREATE OR REPLACE FUNCTION _inbox_ordinary_path(
-    intent text, declared sequence_type, context text, message sequenced_message, payload bytea)
+    intent text, declared sequence_type, consumer text, key text, context text, label text, place bigint,
+    has_payload boolean)
 RETURNS text
 LANGUAGE plpgsql AS $$ BEGIN RETURN 'undecided'; END $$;
 

@@ -8,6 +8,7 @@ CREATE FUNCTION @extschema@._inbox_check_same_sequence(text,bigint,bigint) RETUR
 CREATE FUNCTION @extschema@._inbox_claim_for_instance(@extschema@.sequence_type,text,text,bigint) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_claim_time(text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_claimed_keys(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_conclude(text,text,@extschema@.sequence_type,text,text,@extschema@.sequenced_message,bytea) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_dead_letter_retention() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_delete_kept_content(bigint) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_delivery_names(@extschema@.sequence_type,text,text,@extschema@.sequenced_message) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
@@ -17,12 +18,14 @@ CREATE FUNCTION @extschema@._inbox_expired_until(text) RETURNS boolean LANGUAGE 
 CREATE FUNCTION @extschema@._inbox_fail_in_instance(bigint,@extschema@.sequenced_message,bytea,text,interval,timestamp with time zone) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_fail_plain(@extschema@.sequenced_message,bytea,text,interval) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_has_claimed() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_has_id(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_has_only_finished_takes() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_has_own_claim(text,text[]) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_hold_for_failure(@extschema@.sequence_type,text,text,bigint,timestamp with time zone) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_hold_plain(text,text,text,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_is_being_restored() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_is_requeued(@extschema@.sequenced_message) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_keeps_place_without_id(@extschema@.sequence_type,text,@extschema@.sequenced_message) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_may_give_back(text,text,bigint,timestamp with time zone) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_names_with_context(@extschema@.sequence_type,text,text,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_needs_instance(text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
@@ -32,6 +35,12 @@ CREATE FUNCTION @extschema@._inbox_new_failure(text,text,boolean,bigint,bytea,by
 CREATE FUNCTION @extschema@._inbox_note_claim() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_note_claim_wait(text,text,timestamp with time zone) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_note_wait(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_arrival(@extschema@.sequence_type,text,text,text,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_conditions(@extschema@.sequence_type,text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_in_order(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_path(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_plain(text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_position(@extschema@.sequence_type,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_own_type(@extschema@.sequence_type,text,@extschema@.sequenced_message) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_raise_claimed_elsewhere(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_raise_no_context(text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
@@ -44,3 +53,4 @@ CREATE FUNCTION @extschema@._inbox_unawaited_claim_time(text,text) RETURNS boole
 CREATE FUNCTION @extschema@._inbox_upgraded_setting(@extschema@.inbox_setting) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_web_role_revocations() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_withdraw_retry(text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_without_headers(jsonb,text[]) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';

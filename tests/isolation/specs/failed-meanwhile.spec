@@ -16,6 +16,8 @@ step f_in_context   { SELECT inbox_record_failure('line', 'm1', 'k', 'p', 'broke
 step f_no_payload   { SELECT inbox_fail('line', 'm1', inbox_sequence('line', 'elsewhere')); }
 step f_invalid      { SELECT inbox_record_failure('line', 'm1', '', 'p', 'broken'); }
 step f_no_position  { SELECT inbox_record_failure('numbers', 'm1', 'k', 'p', "position" => 0); }
+step f_first        { SELECT inbox_record_failure('orders', 'm1', 'order-1', 'p', 'broken', 'first', backoff => '1 hour'); }
+step f_take_first   { SELECT inbox_take('orders', 'm1', 'order-1', 'p', 'first'), inbox_done(); }
 step f_take         { SELECT inbox_take('line', 'm1', 'k', 'p'); }
 step f_commit       { COMMIT; }
 step f_rollback     { ROLLBACK; }
@@ -27,6 +29,8 @@ step t_retry        { SELECT inbox_take('line', 'm0', 'k'), inbox_done(); }
 step t_take         { SELECT inbox_take('line', 'm1', 'k', 'p'), inbox_done(); }
 step t_batch        { SELECT inbox_take_batch('line', ARRAY['m1'], ARRAY['k'], ARRAY['p']::bytea[]), inbox_done(); }
 step t_first        { SELECT inbox_take('numbers', 'm1', 'k', 'p', "position" => 1), inbox_done(); }
+step t_same_order   { SELECT inbox_take('orders', 'm1', 'order-1', 'p', 'first'), inbox_done(); }
+step t_other_order  { SELECT inbox_take('orders', 'm1', 'order-2', 'p', 'first'), inbox_done(); }
 step t_put          { SELECT inbox_put('line', 'm1', 'k', 'p'); }
 step t_stored       { SELECT idempotence_id, context_id, status, waits_for = ARRAY['the next poll'] AS has_no_place FROM inbox_messages ORDER BY 1; }
 
@@ -72,3 +76,9 @@ permutation f_begin f_invalid t_take f_commit t_stored
 
 # A put cannot replace such a failure while a handler has the line.
 permutation n_fail f_begin f_no_payload n_lock t_put f_commit n_rollback t_put t_stored
+
+# With release conditions, the take waits for the instance, or from another context for the claim. The message has then
+# failed or was processed, and does not run.
+permutation f_begin f_first t_same_order f_commit t_stored
+permutation f_begin f_first t_other_order f_commit t_stored
+permutation f_begin f_take_first t_same_order f_commit t_stored
