@@ -94,7 +94,8 @@ WITH RECURSIVE consumer (name) AS (
     WHERE c.name IS NOT NULL)
 SELECT c.name, p.paused_at
 FROM (
-    SELECT c.name FROM consumer c WHERE c.name IS NOT NULL
+    -- The clients' Kafka loops count their starts with claims under such a name, which is not a consumer.
+    SELECT c.name FROM consumer c WHERE c.name NOT LIKE '%: starts'
     UNION
     SELECT m.message_type FROM @extschema@.sequenced_message m
     WHERE m.sequence_instance_id IS NULL AND m.state <> 'SKIPPED'
