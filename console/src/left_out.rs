@@ -25,7 +25,7 @@ impl LeftOut {
         let reasons = [
             (
                 self.without_id,
-                "without a usable id, which would run out of order, and again after a resend. \
+                "without a usable id, which would run again after a resend, and may run out of order. \
                  Ask the producer to resend with ids before you skip.",
             ),
             (

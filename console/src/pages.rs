@@ -137,7 +137,7 @@ pub(crate) async fn search(
         .matching_page_above(unsearched.messages, &all_skipped, "")
         .await?;
     let by_id = session.messages_by_id(search).await?;
-    // The page of a context lacks the messages that are stored outside of it, such as those without an id.
+    // The page of a context lacks the messages that are stored outside of it, such as a tombstone without an id.
     let is_only = filter.exact
         && messages.is_empty()
         && skipped.iter().all(|it| it.sequence_instance_id.is_some())

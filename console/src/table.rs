@@ -58,7 +58,7 @@ fn details(message: &Message, payload: Option<&String>) -> Markup {
         @if let Some(id) = &message.given_id { div.short { "It has arrived with the id " bdi { (id) } "." } }
         @if message.paused && message.status != "dead" { div { "Its consumer is paused." } }
         @if message.is_poison { div.poison { "It has crashed a process." } }
-        @if message.lacks_id { div.poison { "A retry runs it out of order, and a resend runs it again." } }
+        @if message.lacks_id { div.poison { "After a retry, a resend runs it again. A retry may also be out of order." } }
         @if message.lacks_payload {
             div.poison { (NO_PAYLOAD) }
         }

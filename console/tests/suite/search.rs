@@ -67,11 +67,11 @@ fn only_an_exact_match_opens_a_context() {
 }
 
 #[test]
-fn a_message_without_an_id_is_found_and_skipped_by_its_context() {
+fn a_tombstone_without_an_id_is_found_and_skipped_by_its_context() {
     let (database, console) = orders();
     for context in ["order-4711", "order-5"] {
         database.execute(&format!(
-            "SELECT inbox_record_failure('orders', '', '{context}', '')"
+            "SELECT inbox_record_failure('orders', '', '{context}', NULL)"
         ));
         for page in ["/contexts", "/messages"] {
             let found = console.get(&format!("{page}?search={context}"));
@@ -80,5 +80,17 @@ fn a_message_without_an_id_is_found_and_skipped_by_its_context() {
         let search = format!("/contexts?search={context}");
         let skipped = console.post(&search, "skip=all&confirmed=yes");
         assert_says(skipped, "Skipped 1 message.");
+    }
+}
+
+#[test]
+fn a_message_without_an_id_is_on_the_page_of_its_context() {
+    let (database, console) = orders();
+    database.execute(
+        "SELECT inbox_record_failure('orders', '', 'order-5', ''), inbox_put('orders', 'next', 'order-5', '')",
+    );
+    let instance: i64 = database.value("SELECT inbox_sequence('orders', 'order-5')");
+    for text in ["✕ invalid", "a resend runs it again", "⋯ waiting"] {
+        assert_says(console.get(&format!("/contexts/{instance}")), text);
     }
 }

@@ -108,7 +108,7 @@ SELECT failures, bool_and(delay BETWEEN shortest AND least(shortest * 1.25, '1 h
     FROM (VALUES (0, interval '10 s'), (3, '80 s'), (500, '1 hour')) AS v (failures, shortest), generate_series(1, 20) AS n,
     _inbox_backoff(failures, 1000 + n, '10 s') AS delay GROUP BY 1 ORDER BY 1;
 
--- Rule 3: an invalid message raises an error, becomes one dead letter, and blocks nothing.
+-- Rule 3: an invalid message raises an error and becomes one dead letter. Only the one without an id blocks its arrival context.
 SELECT (error_of(format('SELECT take(%L, %L, %L, %L, %L)', consumer, id, context, type, place))).state,
     inbox_record_failure(consumer, id, context, 'p', 'e', type, place), take(consumer, id, context, type, place),
     inbox_record_failure(consumer, id, context, 'p', 'e', type, place)
