@@ -1,9 +1,9 @@
 -- The ordinary path is the fast path of inbox_take() and inbox_put(). It handles a new, valid message, and a stored
 -- message that is next in its context. It has no rules of its own, and leaves everything else to the general path
--- (general.sql). To prove that, the tests also run with an _inbox_ordinary_path() that always returns 'undecided'. Its
--- functions return one of these findings, on which _inbox_conclude() acts:
+-- (general.sql). To prove that, the tests also run with an _inbox_ordinary_delivery() that always returns 'undecided'.
+-- Its functions return one of these findings, on which _inbox_conclude() acts:
 --
---     'process'      a take has claimed the new message, and may run it. _inbox_ordinary_path() counts that
+--     'process'      a take has claimed the new message, and may run it. _inbox_ordinary_delivery() counts that
 --     'handed_out'   a take may run the stored message
 --     'duplicate'    the message already has a claim
 --     'new'          the message is new and valid, but is put or may have to wait. It needs no screening
@@ -49,7 +49,7 @@ BEGIN
 END $$;
 
 -- The ordinary path of a message without a context. Takes the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_plain(intent text, name text, key text) RETURNS text
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_no_context(intent text, name text, key text) RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM 1 FROM @extschema@.sequenced_message m WHERE m.message_type = name AND m.idempotence_id = key
@@ -72,7 +72,7 @@ BEGIN
 END $$;
 
 -- Takes a new message of an arrival context that has no line. Takes the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_arrival(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_by_arrival(
     declared @extschema@.sequence_type, context text, type text, key text, is_untyped boolean)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -96,7 +96,7 @@ END $$;
 
 -- Takes a new message that has the next position of a stream, and advances that position, unless the context has a
 -- line. Locks the instance, then the claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_position(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_by_position(
     declared @extschema@.sequence_type, context text, type text, key text, place bigint, is_untyped boolean)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -127,7 +127,7 @@ END $$;
 
 -- Takes a new message whose release condition holds, and releases those that wait for it. Locks the instance, then the
 -- claim.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_conditions(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_by_conditions(
     declared @extschema@.sequence_type, context text, type text, key text)
 RETURNS text
 LANGUAGE plpgsql AS $$
@@ -149,7 +149,7 @@ BEGIN
 END $$;
 
 -- The ordinary path of a message with a context. Locks the instance, the claim and the record.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_order(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_in_context(
     intent text, declared @extschema@.sequence_type, context text, type text, key text, label text, place bigint,
     is_untyped boolean, has_payload boolean)
 RETURNS text
@@ -180,7 +180,7 @@ DECLARE
         FROM @extschema@.sequence_instance i WHERE i.name = declared.name AND i.context_id = context);
 BEGIN
     IF facts = '{}' AND has_payload AND intent = 'take' AND declared.ordering = 'arrival' THEN
-        RETURN @extschema@._inbox_ordinary_arrival(declared, context, type, key, is_untyped);
+        RETURN @extschema@._inbox_ordinary_by_arrival(declared, context, type, key, is_untyped);
     ELSIF facts && '{undeclared type, pause, record at another position}' THEN
         RETURN 'undecided';
     ELSIF 'record' = ANY (facts) THEN
@@ -197,24 +197,24 @@ BEGIN
         WHERE l.name = declared.name AND l.context_id = context AND (l.state = 'OPEN' OR NOT l.is_empty) IS TRUE;
         RETURN CASE
             WHEN FOUND THEN 'new'
-            ELSE @extschema@._inbox_ordinary_arrival(declared, context, type, key, is_untyped)
+            ELSE @extschema@._inbox_ordinary_by_arrival(declared, context, type, key, is_untyped)
         END;
     ELSIF @extschema@._inbox_is_claimed(declared, type, key) THEN
         -- With positions, an apparent duplicate may be a different message with the same id. The general path checks
         -- that.
         RETURN CASE WHEN @extschema@._inbox_has_positions(declared) THEN 'undecided' ELSE 'duplicate' END;
     ELSIF intent = 'take' AND declared.ordering = 'conditions' THEN
-        RETURN @extschema@._inbox_ordinary_conditions(declared, context, type, key);
+        RETURN @extschema@._inbox_ordinary_by_conditions(declared, context, type, key);
     ELSIF intent = 'take' AND 'next position' = ANY (facts)
         AND @extschema@._inbox_is_stream(declared.ordering, declared.required_types)
     THEN
-        RETURN @extschema@._inbox_ordinary_position(declared, context, type, key, place, is_untyped);
+        RETURN @extschema@._inbox_ordinary_by_position(declared, context, type, key, place, is_untyped);
     END IF;
     RETURN 'new';
 END $$;
 
 -- Returns one of the findings that the top of this file lists. `label` and `place` are the caller's type and position.
-CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_path(
+CREATE OR REPLACE FUNCTION @extschema@._inbox_ordinary_delivery(
     intent text, declared @extschema@.sequence_type, consumer text, key text, context text, label text, place bigint,
     has_payload boolean)
 RETURNS text
@@ -228,13 +228,13 @@ BEGIN
         RETURN finding;
     ELSIF context IS NULL THEN
         IF has_payload AND declared.name IS NULL AND @extschema@._inbox_is_valid_key(type, key) THEN
-            finding := @extschema@._inbox_ordinary_plain(intent, consumer, key);
+            finding := @extschema@._inbox_ordinary_no_context(intent, consumer, key);
         END IF;
     ELSE
         is_untyped := @extschema@._inbox_is_untyped(declared);
         type := @extschema@._inbox_message_type(is_untyped, consumer, context, label);
         IF @extschema@._inbox_is_valid_key(type, key) AND @extschema@._inbox_is_valid_key(declared.name, context) THEN
-            finding := @extschema@._inbox_ordinary_in_order(
+            finding := @extschema@._inbox_ordinary_in_context(
                 intent, declared, context, type, key, label,
                 CASE WHEN @extschema@._inbox_has_positions(declared) THEN place END, is_untyped, has_payload);
         END IF;

@@ -35,12 +35,12 @@ CREATE FUNCTION @extschema@._inbox_new_failure(text,text,boolean,bigint,bytea,by
 CREATE FUNCTION @extschema@._inbox_note_claim() RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_note_claim_wait(text,text,timestamp with time zone) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_note_wait(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_arrival(@extschema@.sequence_type,text,text,text,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_conditions(@extschema@.sequence_type,text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_in_order(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_path(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_plain(text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
-CREATE FUNCTION @extschema@._inbox_ordinary_position(@extschema@.sequence_type,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_by_arrival(@extschema@.sequence_type,text,text,text,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_by_conditions(@extschema@.sequence_type,text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_by_position(@extschema@.sequence_type,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_delivery(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_in_context(text,@extschema@.sequence_type,text,text,text,text,bigint,boolean,boolean) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
+CREATE FUNCTION @extschema@._inbox_ordinary_no_context(text,text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_own_type(@extschema@.sequence_type,text,@extschema@.sequenced_message) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_raise_claimed_elsewhere(text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
 CREATE FUNCTION @extschema@._inbox_raise_no_context(text,text) RETURNS boolean LANGUAGE sql AS 'SELECT @extschema@._inbox_needs_upgrade()';
