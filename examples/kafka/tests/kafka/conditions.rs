@@ -46,8 +46,7 @@ fn send(topic: &mut Topic, id: &str, order: u64) {
 
 fn statuses_after(world: &mut World, messages: i64) -> Vec<String> {
     world.wait("the handler", |world| {
-        let processed =
-            "SELECT count(processed_at) FROM inbox.inbox_claims WHERE idempotence_id ^@ 'evt-'";
+        let processed = "SELECT count(processed_at) FROM inbox.inbox_claims WHERE id2 ^@ 'evt-'";
         (world.value::<i64>(processed) == messages).then_some(())
     });
     world.value(
