@@ -6,6 +6,7 @@ import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.function.Supplier;
 import org.springframework.util.ReflectionUtils;
 import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.HandlerTransaction.Result;
@@ -29,6 +30,7 @@ final class Processor {
     private final Inbox.Handler handler;
     private final RunningHandlers running;
     private final Telemetry telemetry;
+    private final Turns turns = new Turns();
     private final AtomicBoolean hasWarnedOfBatches = new AtomicBoolean();
     /** The calls for the handlers' transactions, at the strictest isolation level that a handler has asked for. */
     private volatile Calls strictest;
@@ -124,7 +126,10 @@ final class Processor {
     }
 
     private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
-        var result = new HandlerTransaction(strictest, handler, running, deliveries, spans, mayWait).run(owner);
+        Supplier<Result> transaction = () -> new HandlerTransaction(strictest, handler, running, deliveries, spans, mayWait).run(owner);
+        // The application has not sized its threads for a level that the starter has chosen.
+        var isRaised = strictest.options().isolation() != calls.options().isolation();
+        var result = isRaised ? turns.run(transaction) : transaction.get();
         // Each round has a stricter level, and PostgreSQL has three.
         while (result.error() instanceof IsolationRequests.TooWeak request) {
             result = new HandlerTransaction(calls.at(request.asked), handler, running, deliveries, spans, mayWait).run(owner);
