@@ -210,21 +210,25 @@ fn with_second_topic(scene: &mut Scene) -> Topic {
 
 /// librdkafka reports the deleted topic's partitions as lost, and the member keeps the others.
 fn a_deleted_topic_leaves_the_other_committing(scene: &mut Scene) {
-    with_second_topic(scene).delete();
-    // librdkafka queues this error together with the loss, so the next record comes after both.
-    scene.wait_for_log("Unknown topic or partition", 1);
-    the_first_topic_commits(scene);
+    let retired = with_second_topic(scene);
+    commits_after_loss(scene, "Unknown topic or partition", |_| retired.delete());
 }
 
 fn a_refused_topic_leaves_the_other_committing(scene: &mut Scene) {
-    let refused = with_second_topic(scene);
+    with_second_topic(scene);
     let name = format!("{}_retired", scene.settings.database);
-    change_acls_of(&name, scene, "deny", &["TOPIC"]);
-    scene.wait("the loss", |_| refused.is_unassigned().then_some(()));
-    the_first_topic_commits(scene);
+    commits_after_loss(scene, "Topic authorization failed", |scene| {
+        change_acls_of(&name, scene, "deny", &["TOPIC"]);
+    });
 }
 
-fn the_first_topic_commits(scene: &mut Scene) {
+fn commits_after_loss(scene: &mut Scene, reason: &str, lose: impl FnOnce(&Scene)) {
+    // librdkafka queues this error together with the loss, so the next record comes after both.
+    let name = &scene.settings.database;
+    let error = format!("Subscribed topic not available: {name}_retired: Broker: {reason}");
+    let before = scene.instances[0].log().matches(&error).count();
+    lose(scene);
+    scene.wait_for_log(&error, before + 1);
     scene.send_ids(0, "a-1");
     scene.wait_for_effects("a-0 a-1 b-0");
     scene.stop();

@@ -43,17 +43,6 @@ impl Topic {
         (0..count).map(read_one).collect()
     }
 
-    /// Returns whether the group is stable, and has given none of its members a partition of this topic.
-    pub fn is_unassigned(&self) -> bool {
-        let list = self.observer.fetch_group_list(Some(&self.group), MOMENT);
-        list.is_ok_and(|list| {
-            let group = &list.groups()[0];
-            let mut assignments = group.members().iter().filter_map(|it| it.assignment());
-            group.state() == "Stable"
-                && !assignments.any(|it| String::from_utf8_lossy(it).contains(&self.name))
-        })
-    }
-
     /// Returns `None` if the group has no offset for the partition.
     pub fn committed(&self, partition: i32) -> Option<i64> {
         let found = wait_for("the group's offsets", || {
