@@ -50,7 +50,8 @@ sequential-inbox ($version) unstable; urgency=medium
  -- $maintainer  $(date --utc --date="@$epoch" --rfc-email)
 END
 
-    cp --parents README.md CONTRIBUTING.md docs/*.md docs/images/* sql/*.md tests/conformance/clients.md "$build/doc/"
+    cp --parents README.md CONTRIBUTING.md docs/*.md docs/images/* sql/*.md tests/conformance/clients.md \
+        {bench,sdk/*}/README.md "$build/doc/"
     cp CHANGELOG.md "$build/"
     scripts/release/third-party-licences.py "$@" >"$build/doc/third-party-licences.txt"
 

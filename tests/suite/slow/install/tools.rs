@@ -165,7 +165,7 @@ fn pglite_runs_the_inbox() {
     project.write(
         "test.mjs",
         recipe(
-            include_str!("../../../../docs/node-reference.md"),
+            include_str!("../../../../sdk/node/README.md"),
             "import assert",
         ),
     );
