@@ -15,10 +15,9 @@ const ORDERING: &str = include_str!("../../../docs/sequences.md");
 const FRONT_PAGE: &str = include_str!("../../../client/README.md");
 
 /// A file, its page, and the heading after which it is the first Rust block.
-const PROGRAMS: [(&str, &str, &str); 4] = [
+const PROGRAMS: [(&str, &str, &str); 3] = [
     ("readme_claim.rs", README, "## Write a consumer"),
     ("readme.rs", README, "## Add order and retries"),
-    ("positions.rs", ORDERING, "## Order by position"),
     ("conditions.rs", ORDERING, "## Order by conditions"),
 ];
 

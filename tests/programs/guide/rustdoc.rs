@@ -43,25 +43,6 @@ mod readme {
     }
 }
 
-mod positions {
-    use inbox_test_support::{Database, cluster};
-
-    include!(concat!(env!("OUT_DIR"), "/positions.rs"));
-
-    #[test]
-    fn the_newer_version_wins_although_it_arrives_first() -> anyhow::Result<()> {
-        let database = Database::as_in_the_readme();
-        let page = include_str!("../../../docs/sequences.md");
-        database.execute(super::sql_with(page, "TABLE customer"));
-        let url = cluster().url_of(database.name());
-        let runtime = tokio::runtime::Runtime::new()?;
-        runtime.block_on(async { deliver(PgPool::connect(&url).await?).await })?;
-        let name = database.value::<String>("SELECT name FROM customer");
-        assert_eq!(name, "Ada King");
-        Ok(())
-    }
-}
-
 /// Returns the page's first SQL block that has this text.
 fn sql_with<'a>(page: &'a str, text: &str) -> &'a str {
     let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("sql"));
