@@ -1,5 +1,7 @@
 package sequentialinbox;
 
+import static sequentialinbox.Log.log;
+
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.Map;
@@ -36,6 +38,7 @@ final class KafkaMarkers implements MethodInterceptor {
         return switch (call.getMethod().getName()) {
             case "poll" -> poll(call);
             case "commitSync" -> commit(call);
+            case "unsubscribe" -> leave(call);
             default -> call.proceed();
         };
     }
@@ -47,10 +50,23 @@ final class KafkaMarkers implements MethodInterceptor {
         busy = records.partitions();
         for (var partition : busy) {
             var ofPartition = records.records(partition);
+            if (ofPartition.isEmpty()) continue; // a ConsumerInterceptor has removed them
             unfinished.put(partition, ofPartition.get(ofPartition.size() - 1).offset() + 1);
             finished.remove(partition);
         }
         return records;
+    }
+
+    /** The container stops, so no next record will move an offset. */
+    private Object leave(MethodInvocation call) throws Throwable {
+        busy = Set.of();
+        try {
+            commitPositions();
+        } catch (RuntimeException error) {
+            // After an exception, the container would not close its consumer.
+            log.debug("cannot commit the offsets behind the markers", error);
+        }
+        return call.proceed();
     }
 
     private Object commit(MethodInvocation call) throws Throwable {

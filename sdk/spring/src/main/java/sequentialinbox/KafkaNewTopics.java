@@ -78,7 +78,9 @@ final class KafkaNewTopics implements MethodInterceptor {
             if (change != null && change.rewound.add(partition)) starts.put(partition, START);
         }
         if (!starts.isEmpty()) {
-            records.partitions().forEach(it -> consumer.seek(it, records.records(it).get(0).offset()));
+            for (var partition : records.partitions()) {
+                records.records(partition).stream().findFirst().ifPresent(it -> consumer.seek(partition, it.offset()));
+            }
             consumer.seekToBeginning(starts.keySet());
             // The container may have committed an old offset before the change was known.
             consumer.commitAsync(starts, null);

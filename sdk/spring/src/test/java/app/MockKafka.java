@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.Duration;
 import java.util.Collection;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
@@ -43,6 +44,7 @@ class MockKafka implements BeanPostProcessor {
     private final Map<String, Uuid> topicIds = new ConcurrentHashMap<>();
     private final List<Reader> readers = new CopyOnWriteArrayList<>();
     private final AtomicLong polls = new AtomicLong();
+    volatile boolean hasFilteredPartition;
 
     @Override
     @SuppressWarnings("unchecked")
@@ -154,14 +156,27 @@ class MockKafka implements BeanPostProcessor {
             polls.incrementAndGet();
             assignment().forEach(this::fetch);
             var records = super.poll(timeout);
+            assignment().forEach(this::passMarker);
             if (records.isEmpty()) LockSupport.parkNanos(10_000_000);
-            return records;
+            return withEmptyList(records);
+        }
+
+        /** Adds what a ConsumerInterceptor leaves of a partition whose records it has all removed. */
+        private ConsumerRecords<Object, Object> withEmptyList(ConsumerRecords<Object, Object> records) {
+            if (!hasFilteredPartition || records.isEmpty()) return records;
+            var lists = new HashMap<TopicPartition, List<ConsumerRecord<Object, Object>>>();
+            records.partitions().forEach(it -> lists.put(it, records.records(it)));
+            lists.put(new TopicPartition("filtered", 0), List.of());
+            return new ConsumerRecords<>(lists);
         }
 
         private void fetch(TopicPartition partition) {
+            read(partition.topic(), position(partition)).stream().takeWhile(it -> it.value() != null).forEach(this::addRecord);
+        }
+
+        private void passMarker(TopicPartition partition) {
             var next = read(partition.topic(), position(partition));
             if (!next.isEmpty() && next.get(0).value() == null) seek(partition, next.get(0).offset() + 1);
-            next.stream().takeWhile(it -> it.value() != null).forEach(this::addRecord);
         }
 
         /** Its polls are short, and another thread would starve while it waits for this object's lock. */
