@@ -5,10 +5,20 @@ package sequentialinbox;
  * server's own can quote a payload. The clients for the other languages have the same list of SQLSTATEs.
  */
 final class Advice {
+    /** The error of {@link TenantConnections}. It is here, because that class needs Hibernate, which is optional. */
+    @SuppressWarnings("serial")
+    static final class OtherTenant extends IllegalStateException {
+        OtherTenant() {
+            super("a handler cannot get the connection of Hibernate's current tenant, because a retry would get that of the"
+                + " default tenant: set no tenant around the inbox's calls or in the handler, and choose the schema with SQL");
+        }
+    }
+
     private Advice() {}
 
     /** Returns the end of a line for the log, which can be empty. */
     static String about(Throwable error) {
+        if (error instanceof OtherTenant) return ": " + error.getMessage();
         return switch (Errors.sqlstate(error).orElse("")) {
             case Errors.UNDECLARED -> ": declare the consumer's sequence, or drop the context with Message.unordered";
             case "22023" -> ": check whether the message's type belongs to another sequence";

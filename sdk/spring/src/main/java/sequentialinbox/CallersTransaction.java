@@ -56,6 +56,11 @@ record CallersTransaction(Database database) {
             "this call needs a transaction of its own, but the caller's has the pool's only connection" + ADVICE);
     }
 
+    /** Throws if the caller has a tenant of Hibernate that the message's handler would not have at each attempt. */
+    void checkTenant() {
+        if (Commit.HAS_HIBERNATE) TenantConnections.checkCaller(database.transactions().manager());
+    }
+
     private boolean isOpen() {
         return TransactionSynchronizationManager.isSynchronizationActive()
             && TransactionSynchronizationManager.isActualTransactionActive()

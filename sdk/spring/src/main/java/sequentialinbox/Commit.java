@@ -21,8 +21,7 @@ import org.springframework.util.ClassUtils;
  */
 final class Commit implements TransactionSynchronization {
     static final String ROLLBACK_ONLY = "the handler returned, but its transaction is rollback-only";
-
-    private static final boolean HAS_HIBERNATE = isPresent("org.hibernate.Session")
+    static final boolean HAS_HIBERNATE = isPresent("org.hibernate.Session")
         && isPresent("org.springframework.orm.jpa.EntityManagerHolder");
 
     private static final TransactionExecutionListener LAST_LISTENER = new TransactionExecutionListener() {

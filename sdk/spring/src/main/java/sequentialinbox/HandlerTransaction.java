@@ -1,12 +1,12 @@
 package sequentialinbox;
 
-import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.TimeoutException;
+import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.annotation.Isolation;
@@ -112,23 +112,24 @@ final class HandlerTransaction implements TransactionSynchronization {
             .filter(HandlerTransaction.class::isInstance).map(HandlerTransaction.class::cast).findAny();
     }
 
-    TransactionManager manager() {
-        return transactions.manager();
+    /** Any manager of the same data source joins this transaction, such as JDBC's beside that of JPA. */
+    boolean isJoinedBy(TransactionManager manager) {
+        return TransactionManagers.manages(manager, transactions.dataSource());
     }
 
     /**
-     * Throws if a method of the handler needs a stricter isolation level than the transaction has. The transaction then
+     * Throws if a part of the handler needs a stricter isolation level than the transaction has. The transaction then
      * fails with that exception, even if the handler catches it.
      */
-    void require(Method method, Isolation asked) {
+    void require(String asker, TransactionDefinition asked) {
         if (step == null) return;
         try {
             if (level == Isolation.DEFAULT.value()) level = session.isolation();
         } catch (SQLException aborted) {
-            return; // the method's statements will fail too
+            return; // the asker's statements will fail too
         }
-        if (level >= asked.value()) return;
-        tooWeak = new IsolationRequests.TooWeak(method, asked);
+        if (level >= asked.getIsolationLevel()) return;
+        tooWeak = new IsolationRequests.TooWeak(asker, asked.getIsolationLevel());
         throw tooWeak;
     }
 
@@ -142,7 +143,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         var isWatched = calls.policy().timeout() != null || canBeCancelled;
         isInOurThread = isWatched || owner != null;
         if (!isWatched) return transact();
-        Threads.POOL.execute(() -> report(transact()));
+        Threads.startHandler(() -> report(transact()));
         return watch(calls.policy().timeout(), owner);
     }
 

@@ -43,6 +43,7 @@ final class HibernateCommit implements TransactionObserver {
             }
         });
         HibernateTenants.guard(session);
+        TenantConnections.guard(session);
         return new HibernateCommit(session, finish);
     }
 

@@ -277,7 +277,10 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     private <T> T inOwnTransaction(List<Delivery> deliveries, Supplier<T> call) {
         return Unstored.track(() -> {
             caller.checkNotBlocking();
-            return listeners.withoutSkipping(deliveries.get(0).message().id(), call);
+            return listeners.withoutSkipping(deliveries.get(0).message().id(), () -> {
+                caller.checkTenant();
+                return call.get();
+            });
         });
     }
 
@@ -305,8 +308,8 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
 
         /**
          * The isolation level of the handlers' transactions, by default the connection's own. If a
-         * {@code @Transactional} method in a handler asks for a stricter one, that handler is rolled back and repeated,
-         * and the consumer keeps the stricter level.
+         * {@code @Transactional} method or a TransactionTemplate bean in a handler asks for a stricter one, that handler
+         * is rolled back and repeated, and the consumer keeps the stricter level.
          */
         public Consumer withIsolation(Isolation isolation) {
             return copy(it -> new Options(it.batchSize(), isolation, it.pollInterval(), it.shutdownTimeout()));
@@ -382,7 +385,10 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         public void putInTransaction(Message message) {
             var delivery = deliveryOf(message);
             try {
-                caller.join(() -> processor.calls().putInTransaction(delivery), this::wakeWorkers);
+                caller.join(() -> {
+                    caller.checkTenant();
+                    processor.calls().putInTransaction(delivery);
+                }, this::wakeWorkers);
             } catch (RuntimeException error) {
                 // No repeat can store an invalid message, so a listener's errorHandler may drop it.
                 if (Errors.sqlstate(error).filter(it -> it.startsWith("22")).isPresent()) throw error;

@@ -20,6 +20,11 @@ public class InboxAutoConfiguration {
     private static final String SCHEMA_PROPERTY = "${inbox.schema:inbox}";
 
     @Bean
+    static IsolatedTemplates sequentialInboxIsolatedTemplates() {
+        return new IsolatedTemplates();
+    }
+
+    @Bean
     @ConditionalOnMissingBean
     Inbox.Transactions inboxTransactions(JdbcTemplate jdbc, ListableBeanFactory beans) {
         return new Inbox.Transactions(jdbc.getDataSource(), beans);

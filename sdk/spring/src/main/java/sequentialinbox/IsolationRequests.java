@@ -3,7 +3,6 @@ package sequentialinbox;
 import java.lang.reflect.Method;
 import java.util.Set;
 import java.util.stream.Stream;
-import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.beans.factory.ListableBeanFactory;
 import org.springframework.beans.factory.annotation.BeanFactoryAnnotationUtils;
@@ -27,9 +26,9 @@ final class IsolationRequests implements TransactionAttributeSource {
     static final class TooWeak extends RuntimeException {
         final Isolation asked;
 
-        TooWeak(Method method, Isolation asked) {
-            super(ClassUtils.getQualifiedMethodName(method) + " asks for the isolation level " + asked);
-            this.asked = asked;
+        TooWeak(String asker, int level) {
+            super(asker + " asks for the isolation level " + levelOf(level));
+            asked = levelOf(level);
         }
     }
 
@@ -61,22 +60,27 @@ final class IsolationRequests implements TransactionAttributeSource {
     @Override
     public TransactionAttribute getTransactionAttribute(Method method, Class<?> type) {
         var asked = annotations.getTransactionAttribute(method, type);
-        // PostgreSQL has no level below READ COMMITTED.
-        if (asked != null && asked.getIsolationLevel() > TransactionDefinition.ISOLATION_READ_COMMITTED) {
-            HandlerTransaction.current().filter(it -> joins(asked, it)).ifPresent(it -> it.require(method, levelOf(asked)));
+        if (mayNeedMore(asked)) {
+            HandlerTransaction.current().filter(it -> joins(asked, it))
+                .ifPresent(it -> it.require(ClassUtils.getQualifiedMethodName(method), asked));
         }
         return asked;
     }
 
-    /** A method can name the transaction manager of another database. */
-    private boolean joins(TransactionAttribute asked, HandlerTransaction transaction) {
-        if (!JOINING.contains(asked.getPropagationBehavior())) return false;
-        if (!StringUtils.hasText(asked.getQualifier())) return true;
-        var named = BeanFactoryAnnotationUtils.qualifiedBeanOfType(beans, TransactionManager.class, asked.getQualifier());
-        return named == transaction.manager() || AopProxyUtils.getSingletonTarget(named) == transaction.manager();
+    /** Whether this would join a transaction, and asks for more than READ COMMITTED, which is PostgreSQL's lowest level. */
+    static boolean mayNeedMore(TransactionDefinition asked) {
+        return asked != null && asked.getIsolationLevel() > TransactionDefinition.ISOLATION_READ_COMMITTED
+            && JOINING.contains(asked.getPropagationBehavior());
     }
 
-    private static Isolation levelOf(TransactionAttribute asked) {
-        return Stream.of(Isolation.values()).filter(it -> it.value() == asked.getIsolationLevel()).findAny().orElseThrow();
+    /** A method can name the transaction manager of another database. */
+    private boolean joins(TransactionAttribute asked, HandlerTransaction transaction) {
+        if (!StringUtils.hasText(asked.getQualifier())) return true;
+        var named = BeanFactoryAnnotationUtils.qualifiedBeanOfType(beans, TransactionManager.class, asked.getQualifier());
+        return transaction.isJoinedBy(named);
+    }
+
+    private static Isolation levelOf(int number) {
+        return Stream.of(Isolation.values()).filter(it -> it.value() == number).findAny().orElseThrow();
     }
 }

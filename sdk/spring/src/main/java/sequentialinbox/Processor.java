@@ -6,7 +6,7 @@ import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.Supplier;
+import java.util.function.Function;
 import org.springframework.util.ReflectionUtils;
 import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.HandlerTransaction.Result;
@@ -126,13 +126,16 @@ final class Processor {
     }
 
     private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
-        Supplier<Result> transaction = () -> new HandlerTransaction(strictest, handler, running, deliveries, spans, mayWait).run(owner);
-        // The application has not sized its threads for a level that the starter has chosen.
-        var isRaised = strictest.options().isolation() != calls.options().isolation();
-        var result = isRaised ? turns.run(transaction) : transaction.get();
+        Function<Calls, Result> runWith = chosen -> {
+            var transaction = new HandlerTransaction(chosen, handler, running, deliveries, spans, mayWait);
+            // The application has not sized its threads for a level that the starter has chosen.
+            var isRaised = chosen.options().isolation() != calls.options().isolation();
+            return isRaised ? turns.run(() -> transaction.run(owner)) : transaction.run(owner);
+        };
+        var result = runWith.apply(strictest);
         // Each round has a stricter level, and PostgreSQL has three.
         while (result.error() instanceof IsolationRequests.TooWeak request) {
-            result = new HandlerTransaction(calls.at(request.asked), handler, running, deliveries, spans, mayWait).run(owner);
+            result = runWith.apply(calls.at(request.asked));
             if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Errors.ISOLATION_IS_FIXED)) {
                 var error = new IllegalStateException("the DataSource begins each transaction with a query, so only it can"
                     + " set the isolation level", request);

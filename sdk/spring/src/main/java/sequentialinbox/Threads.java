@@ -4,6 +4,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadFactory;
+import java.util.function.Supplier;
 import org.springframework.scheduling.concurrent.CustomizableThreadFactory;
 
 /**
@@ -16,14 +17,30 @@ final class Threads {
      * as a tenant, for the handlers of all later callers.
      */
     private static final Executor PARENT = Executors.newSingleThreadExecutor(daemons("inbox-threads-"));
-    static final Executor POOL =
-        Executors.newCachedThreadPool(task -> CompletableFuture.supplyAsync(() -> HANDLERS.newThread(task), PARENT).join());
+    static final Executor POOL = Executors.newCachedThreadPool(task -> apartFromCaller(() -> HANDLERS.newThread(task)));
 
     private Threads() {}
 
     /** Starts the parent thread, so that handlers inherit the values of the application's start, as the workers do. */
     static void prepare() {
         PARENT.execute(() -> {});
+    }
+
+    /** Runs short work in the parent thread, which has the thread-local values of a new worker. */
+    static <T> T apartFromCaller(Supplier<T> work) {
+        return CompletableFuture.supplyAsync(work, PARENT).join();
+    }
+
+    /**
+     * Runs a handler in the pool, with its caller's class loader. The pool outlives an application, so after a restart
+     * by Spring Boot's devtools, its threads would load the classes of the first one.
+     */
+    static void startHandler(Runnable work) {
+        var loader = Thread.currentThread().getContextClassLoader();
+        POOL.execute(() -> {
+            Thread.currentThread().setContextClassLoader(loader);
+            work.run();
+        });
     }
 
     static ThreadFactory daemons(String prefix) {

@@ -36,7 +36,7 @@ final class TransactionManagers {
         var preference = Comparator.<PlatformTransactionManager, Boolean>comparing(it -> it != primary)
             .thenComparing(it -> it instanceof DataSourceTransactionManager);
         return managers.orderedStream().sorted(preference)
-            .map(it -> AopProxyUtils.getSingletonTarget(it) instanceof PlatformTransactionManager target ? target : it)
+            .map(TransactionManagers::withoutProxy)
             .filter(it -> it instanceof AbstractPlatformTransactionManager && manages(it, dataSource))
             .map(AbstractPlatformTransactionManager.class::cast).findFirst()
             .orElseGet(() -> create(dataSource, beans));
@@ -54,9 +54,13 @@ final class TransactionManagers {
         return dataSource instanceof TransactionAwareDataSourceProxy proxy ? proxy.getTargetDataSource() : dataSource;
     }
 
-    private static boolean manages(Object manager, DataSource dataSource) {
-        var managed = dataSourceOf(manager);
+    static boolean manages(Object manager, DataSource dataSource) {
+        var managed = dataSourceOf(withoutProxy(manager));
         return managed != null && isSame(managed, dataSource);
+    }
+
+    private static Object withoutProxy(Object manager) {
+        return AopProxyUtils.getSingletonTarget(manager) instanceof PlatformTransactionManager target ? target : manager;
     }
 
     /**

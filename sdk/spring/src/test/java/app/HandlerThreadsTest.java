@@ -98,6 +98,20 @@ class HandlerThreadsTest extends WithApplication {
         assertFalse(seen.contains("first"), "a thread of the pool has kept it for later callers");
     }
 
+    /** Spring Boot's devtools give each restart a new one. */
+    @Test
+    void aHandlerHasItsCallersClassLoader() throws Exception {
+        var restarted = new ClassLoader(getClass().getClassLoader()) {};
+        var seen = new CopyOnWriteArrayList<ClassLoader>();
+        var policy = new Inbox.Policy(3, Duration.ZERO, Duration.ofSeconds(30), Duration.ofHours(1));
+        var consumer = inbox.consumer("loaders", policy, message -> seen.add(Thread.currentThread().getContextClassLoader()));
+        inBackground(() -> {
+            Thread.currentThread().setContextClassLoader(restarted);
+            return consumer.process(message("a"));
+        }).get();
+        assertEquals(List.of(restarted), seen);
+    }
+
     private boolean isSleeping() {
         return database.jdbc().queryForObject("SELECT count(*) > 0 FROM pg_stat_activity"
             + " WHERE datname = current_database() AND wait_event = 'PgSleep'", Boolean.class);

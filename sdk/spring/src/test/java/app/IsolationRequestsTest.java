@@ -1,0 +1,142 @@
+package app;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+import static sequentialinbox.Inbox.Outcome.PROCESSED;
+import static sequentialinbox.Inbox.Outcome.RETRY;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.stream.Stream;
+import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Primary;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.annotation.Isolation;
+import org.springframework.transaction.annotation.Transactional;
+import org.springframework.transaction.support.TransactionTemplate;
+import sequentialinbox.Inbox;
+
+/** Which requests for an isolation level raise that of a handler, and what follows from it. */
+class IsolationRequestsTest extends WithApplication {
+    static class Managers {
+        @Bean
+        @Primary
+        JdbcTransactionManager usual(DataSource pool) {
+            return new JdbcTransactionManager(pool);
+        }
+
+        @Bean
+        JdbcTransactionManager samePool(DataSource pool) {
+            return new JdbcTransactionManager(pool);
+        }
+
+        @Bean
+        JdbcTransactionManager otherPool(DataSource pool) {
+            return new JdbcTransactionManager(new DelegatingDataSource(pool));
+        }
+
+        @Bean
+        TransactionTemplate serializable(PlatformTransactionManager manager) {
+            var template = new TransactionTemplate(manager);
+            template.setIsolationLevel(TransactionDefinition.ISOLATION_SERIALIZABLE);
+            return template;
+        }
+    }
+
+    static class Service {
+        @Transactional(isolation = Isolation.SERIALIZABLE)
+        public void unnamed() {}
+
+        @Transactional(isolation = Isolation.SERIALIZABLE, transactionManager = "samePool")
+        public void inSamePool() {}
+
+        @Transactional(isolation = Isolation.SERIALIZABLE, transactionManager = "otherPool")
+        public void inOtherPool() {}
+    }
+
+    @Override
+    Object[] parts() {
+        return new Object[] {Managers.class, Service.class};
+    }
+
+    @Test
+    void aMethodRaisesTheLevelOnlyIfItsManagerJoinsTheTransaction() {
+        var service = app.getBean(Service.class);
+        assertEquals("serializable", levelAfter("same pool", service::inSamePool));
+        assertEquals("read committed", levelAfter("other pool", service::inOtherPool));
+    }
+
+    @Test
+    void aTemplateThatIsABeanGetsItsLevel() {
+        var template = app.getBean(TransactionTemplate.class);
+        assertEquals("serializable", levelAfter("template", () -> template.executeWithoutResult(status -> {})));
+        assertEquals("serializable", template.execute(status -> level()), "outside of a handler");
+    }
+
+    @Test
+    void theHandlerFailsIfItsDataSourceHasFixedTheLevel() {
+        var source = new DelegatingDataSource(database.dataSource()) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                var connection = super.getConnection();
+                connection.setAutoCommit(false);
+                connection.createStatement().execute("SELECT set_config('app.tenant', 'a', true)");
+                return connection;
+            }
+        };
+        var own = new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
+        assertEquals(RETRY, own.consumer("fixed", message -> app.getBean(Service.class).unnamed()).process(message("a")));
+        var error = jdbc.queryForObject("SELECT last_error FROM mail.inbox_messages WHERE name = 'fixed'", String.class);
+        assertTrue(error.contains("only it can set the isolation level"), error);
+    }
+
+    /** The second message comes while the handler of the first is running. */
+    @Test
+    void afterASerializationFailureHandlersTakeTurns() throws Exception {
+        var second = new CompletableFuture<Thread>();
+        var policy = new Inbox.Policy(3, Duration.ofHours(1), Duration.ofSeconds(30), null);
+        var consumer = inbox.consumer("turns", policy, message -> {
+            app.getBean(Service.class).unnamed();
+            if (message.id().equals("conflict")) throw new SQLException("could not serialize access", "40001");
+            if (!message.id().equals("first")) return;
+            var thread = second.get();
+            thread.start();
+            await(() -> !thread.isAlive() || isWaitingForItsTurn(thread));
+            book(thread.isAlive() ? "has waited" : "has overtaken");
+        });
+        var call = new FutureTask<>(() -> consumer.process(message("second")));
+        second.complete(new Thread(call));
+        assertEquals(RETRY, consumer.process(message("conflict")));
+        assertEquals(PROCESSED, consumer.process(message("first")));
+        call.get();
+        assertEquals(List.of("has waited"), takeLedger());
+    }
+
+    private static boolean isWaitingForItsTurn(Thread thread) {
+        return thread.getState() == Thread.State.TIMED_WAITING
+            && Stream.of(thread.getStackTrace()).anyMatch(it -> it.getMethodName().equals("awaitTurn"));
+    }
+
+    private String levelAfter(String consumer, Runnable request) {
+        assertEquals(PROCESSED, inbox.consumer(consumer, message -> {
+            request.run();
+            book(level());
+        }).process(message("a")));
+        return String.join(", ", takeLedger());
+    }
+
+    private String level() {
+        return jdbc.queryForObject("SHOW transaction_isolation", String.class);
+    }
+}
