@@ -1,11 +1,18 @@
-"""Plays random histories of a Kafka group against `Offsets`, with rebalances, rewinds and a truncated log (K2)."""
+"""Plays histories of a Kafka group against `Offsets` (K2): random ones, and those that the packages share."""
 
+import json
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
+from typing import Any
 
-from pytest import mark
-from sequential_inbox._kafka.offsets import Key, Offsets, Ticket
+from pytest import fail, mark
+from sequential_inbox._kafka.offsets import Key, Offset, Offsets, Ticket
+
+HISTORIES = json.loads((Path(__file__).parents[3] / "tests/conformance/offsets.json").read_text(encoding="utf-8"))
+KEYS = {"a": ("orders", 0), "b": ("orders", 1)}
 
 
 @dataclass(eq=False)
@@ -140,25 +147,32 @@ def test_no_history_loses_a_record_or_sets_an_offset_back_or_freezes_it(seed: in
         world.drain(it)
 
 
-def test_a_rewind_counts_even_if_the_member_has_not_noticed_its_removal() -> None:
-    """Kafka reports no loss to a member that had no partition at that time."""
-    offsets, key = Offsets(), ("orders", 0)
-    offsets.assign(key, 500)
-    tickets = offsets.read([(key, 500, None)])
-    offsets.revoke(key)
-    offsets.assign(key, 499)
-    offsets.finish(tickets)
-    assert offsets.due() == {}
-
-
-def test_a_removal_also_concerns_a_partition_that_was_revoked_before() -> None:
-    """The operator has chosen the offset that the group had, so only the removal shows that the record must run again."""
-    offsets, key, last = Offsets(), ("orders", 0), ("orders", 1)
-    offsets.assign(key, 500)
-    offsets.assign(last, None)
-    tickets = offsets.read([(key, 500, None)])
-    offsets.revoke(key)
-    offsets.lose({last})
-    offsets.assign(key, 500)
-    offsets.finish(tickets)
-    assert offsets.due() == {}
+@mark.parametrize("history", HISTORIES, ids=lambda it: it["name"])
+def test_a_shared_history(history: dict[str, Any]) -> None:
+    offsets = Offsets()
+    unfinished: defaultdict[tuple[str, str], list[Ticket]] = defaultdict(list)
+    for number, step in enumerate(history["steps"]):
+        match step.split():
+            case "assign", name, "none", "start", start:
+                offsets.assign(KEYS[name], None, int(start))
+            case "assign", name, committed:
+                offsets.assign(KEYS[name], None if committed == "none" else int(committed))
+            case "read", name, offset:
+                unfinished[name, offset] += offsets.read([(KEYS[name], int(offset), None)])
+            case "finish", name, offset:
+                offsets.finish([unfinished[name, offset].pop(0)])
+            case "revoke", name:
+                offsets.revoke(KEYS[name])
+            case "lose", name:
+                offsets.lose({KEYS[name]})
+            case "idle", name, position:
+                offsets.note_position(KEYS[name], Offset(int(position)))
+            case "recreate", name:
+                offsets.forget(KEYS[name][0])
+            case "commit", *expected:
+                due = offsets.due()
+                assert [f"{name}={due[key].value}" for name, key in KEYS.items() if key in due] == expected, f"step {number}"
+                for key, it in due.items():
+                    offsets.note_stored(key, it)
+            case _:
+                fail(f"unknown step: {step}")

@@ -27,8 +27,7 @@ class Group:
         self.consumer, self.offsets, self.settings = consumer, offsets, settings
         self.starts_at_end = starts_at_end(settings)
         self.is_closing = False  # close() can still serve an assignment, but its lookups would get no answer
-        self.recreated: set[str] = set()  # the topics that were deleted and created again
-        self.outdated: set[str] = set()  # those of them for which librdkafka still has the old positions
+        self.outdated: set[str] = set()  # the topics that were created again, while librdkafka still has the old positions
 
     def on_assign(self, kafka: Any, partitions: list[Any]) -> None:
         if self.is_closing:
@@ -47,7 +46,7 @@ class Group:
 
     def find_starts(self, kafka: Any, lookup: Lookup, keys: list[Key]) -> dict[Key, int]:
         """A topic that was created again starts at its beginning, because the group was reading it all along."""
-        beginnings = {it: 0 for it in keys if it[0] in self.recreated}
+        beginnings = {it: 0 for it in keys if it[0] in self.offsets.recreated}
         return beginnings | lookup.ends(kafka, self.settings, [it for it in keys if it not in beginnings])
 
     def on_revoke(self, kafka: Any, partitions: list[Any]) -> None:
@@ -62,7 +61,6 @@ class Group:
     def note_recreated(self, topic: str) -> None:
         log.warning("%s: the topic %s was created again", self.consumer, topic)
         self.offsets.forget(topic)
-        self.recreated.add(topic)
         self.outdated.add(topic)
 
     def end_poll(self, kafka: Any) -> set[str]:
@@ -76,7 +74,7 @@ class Group:
 
     def commit_beginnings(self, kafka: Any) -> list[Key]:
         """Replaces the old topics' offsets, which librdkafka may have stored or committed. Returns those partitions."""
-        keys = [it for it in self.offsets.next_to_read() if it[0] in self.outdated] if self.outdated else []
+        keys = [it for it in self.offsets.assigned() if it[0] in self.outdated] if self.outdated else []
         for key in keys:
             with suppress(KafkaException):  # the partition is about to be revoked, or is not yet fully assigned
                 kafka.store_offsets(offsets=[TopicPartition(*key, 0)])
@@ -86,12 +84,8 @@ class Group:
 
     def pass_markers(self, kafka: Any) -> None:
         """Lets the offsets pass what librdkafka has read but never returns. Each record that it has returned needs a ticket."""
-        expected = self.offsets.next_to_read()
-        # After a rewind, the position can be that of the old topic until the new one has given a record.
-        keys = [key for key, offset in expected.items() if offset or key[0] not in self.recreated]
-        for it in kafka.position([TopicPartition(*key) for key in keys]) if keys else ():
-            if it.offset > expected[key := (it.topic, it.partition)]:
-                self.offsets.skip_to(key, Offset(it.offset, it.leader_epoch))
+        for it in kafka.position([TopicPartition(*key) for key in self.offsets.assigned()]):
+            self.offsets.note_position((it.topic, it.partition), Offset(it.offset, it.leader_epoch))
 
     def store(self, kafka: Any) -> None:
         """Auto-commit, a rebalance or close() then commits the offsets."""

@@ -74,6 +74,7 @@ class Offsets:
         self.partitions: defaultdict[Key, Partition] = defaultdict(Partition)
         self.unfinished = 0
         self.unacknowledged = 0  # finished tickets behind an unfinished one
+        self.recreated: set[str] = set()  # the topics that were deleted and created again
 
     def has_progress_in(self, key: Key) -> bool:
         """Returns whether assign() needs the partition's committed offset, to go on with the tickets that it has."""
@@ -110,19 +111,25 @@ class Offsets:
     def forget(self, topic: str) -> None:
         """The topic was created again, so no offset that was reached so far is one of its own."""
         with self.lock:
+            self.recreated.add(topic)
             for key, it in self.partitions.items():
                 if key[0] == topic:
                     it.begin_era()
                     it.next_to_read = 0
 
-    def next_to_read(self) -> dict[Key, int]:
-        """Returns the lowest offset that the next record of each assigned partition can have."""
+    def assigned(self) -> list[Key]:
         with self.lock:
-            return {key: it.next_to_read for key, it in self.partitions.items() if it.is_assigned}
+            return [key for key, it in self.partitions.items() if it.is_assigned]
 
-    def skip_to(self, key: Key, position: Offset) -> None:
-        """Notes that no record lies between next_to_read() and this higher offset."""
-        self.finish(self.read([(key, position.value - 1, position.leader_epoch)]))
+    def note_position(self, key: Key, position: Offset) -> None:
+        """The library has passed everything before `position`, and each of those records has got a ticket."""
+        with self.lock:
+            partition = self.partitions[key]
+            # The position can be that of the old topic until the new one has given a record.
+            is_outdated = key[0] in self.recreated and not partition.next_to_read
+            has_skipped = partition.is_assigned and not is_outdated and position.value > partition.next_to_read
+        if has_skipped:
+            self.finish(self.read([(key, position.value - 1, position.leader_epoch)]))
 
     def read(self, records: Iterable[tuple[Key, int, int | None]]) -> list[Ticket]:
         """Takes the partition, offset and leader epoch of each record."""
