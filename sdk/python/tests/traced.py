@@ -1,6 +1,7 @@
 """A program for test_tracers.py: sets up a tracer as an application does, and then uses every consumer."""
 
 import sys
+import threading
 from importlib import import_module
 from typing import Any
 
@@ -23,9 +24,10 @@ def use(name: str) -> None:
     from sequential_inbox import Message
 
     from stacks import settled, started
-    from support import NEVER
+    from support import NEVER, stored
 
     kept: list[Any] = []
+    stop = threading.Event()
 
     async def handle(db: Any, message: Message) -> None:
         kept.append(db)
@@ -33,6 +35,9 @@ def use(name: str) -> None:
         await settled(consumer.put(Message(f"{message.id} next"), within=db))
         if message.id == f"{name} fails":
             raise ValueError
+
+    async def stop_work(db: Any, message: Message) -> None:
+        stop.set()
 
     with started(name) as stack:
         consumer = stack.consumer(name, handle, batch_size=4, timeout=NEVER, isolation="repeatable read")
@@ -42,6 +47,11 @@ def use(name: str) -> None:
         if name != "django":
             with raises(Exception, match="ended|closed"):
                 stack.run(stack.book(kept[0], Message("late")))
+        # Our own threads send BEGIN and COMMIT in another way.
+        worker = stack.consumer(f"{name} worker", stop_work)
+        stack.run(worker.put(Message("for a worker")))
+        stack.run(worker.work(1, stop))
+        assert "for a worker" not in stored(), name
 
 
 for it in sys.argv[2:]:
