@@ -19,6 +19,7 @@ from typing import Any, NoReturn
 
 from ._deadline import TICK_SECONDS
 from ._errands import Errand
+from ._message import Message, Outcome
 from ._styles import Style, Task, Threads, finish, join
 from ._transaction import Transaction, Transactions
 from ._variables import changes, set_all
@@ -48,6 +49,7 @@ class WorkerState:
     is_cancelled: bool = False
     has_lost_connection: bool = False  # whether the last handler has failed because its connection was lost
     overdue_at: float = math.inf  # when the running handler outlives its lease
+    store_instead: Callable[[Message], Awaitable[Outcome]] | None = None  # while the Kafka loop looks for a crash's cause
     alarms: set[Callable[[], None]] = field(default_factory=set)  # cancel() calls them
     transactions: set[Transaction] = field(default_factory=set)  # those whose handler runs, or is being cancelled
 

@@ -54,12 +54,16 @@ class AnyStyle(Processor[Handler]):
         return self.concurrency > 1 or self._semaphore().limit is not None
 
     async def _process(self, message: Message) -> Outcome:
+        if (caller := self._caller()) and caller.store_instead:
+            return await caller.store_instead(message)
         job = self._prepare(message)
         outcome = await (deliver_with_permit(self, job) if self._needs_permits() else self._deliver(job))
         await self._tell_workers([outcome])
         return outcome
 
     async def _process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
+        if (caller := self._caller()) and caller.store_instead:
+            return [await caller.store_instead(it) for it in messages]
         jobs = [self._prepare(it) for it in messages]
         if self._needs_permits():
             outcomes = await ConcurrentCall(self, self._reader_size, jobs).run()

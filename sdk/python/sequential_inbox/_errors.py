@@ -106,8 +106,12 @@ def is_invalid(error: BaseException) -> bool:
 
 
 def lacks_sequence(error: BaseException) -> bool:
-    """Returns whether the inbox has refused a record's context, because its consumer has no declared sequence."""
-    return sqlstate(error) == UNDECLARED and bool(noted_record(error)) and not got_no_connection(error)
+    """Returns whether the inbox has refused a record's context, because its consumer has no declared sequence.
+
+    The SQLSTATE alone does not show that: a hook of the application gets it too, for example for a missing type.
+    """
+    is_ours = sqlstate(error) == UNDECLARED and any("is not declared" in str(it) for it in causes(error))
+    return is_ours and bool(noted_record(error))
 
 
 def is_conflict(error: BaseException) -> bool:

@@ -1,6 +1,7 @@
 """What the Kafka loop does with records that it cannot simply run. An id's first letter is its Kafka key."""
 
 import logging
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,18 +12,21 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from confluent_kafka import OFFSET_BEGINNING, TopicPartition
+from django.db import connection
 from pytest import CaptureFixture, LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent
 from sequential_inbox._kafka.group import Group
 from sequential_inbox._kafka.library_log import LibraryLog
 from sequential_inbox._kafka.offsets import Offset, Offsets
 from sequential_inbox.kafka import consume
+from sqlalchemy import event
 
 from stacks import started
-from support import PATIENCE, execute, last_error, ledger, stored, value
-from topics import BOTH_STYLES, Topic
+from support import PATIENCE, execute, last_error, ledger, stored
+from topics import BOTH_STYLES, SENT_AT, Topic
 
 KEY = "orders", 0
+LINE = "%s [%s] %s", "FACILITY", "client"  # what confluent-kafka passes before the text
 
 tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
 
@@ -98,6 +102,19 @@ def test_a_key_without_a_sequence_ends_the_loop(name: str, concurrency: int, bat
     assert (ledger(), stored(), topic.committed()) == ([], [], 0)
 
 
+def test_an_undefined_object_in_a_hook_does_not_end_the_loop(topic: Topic, caplog: LogCaptureFixture) -> None:
+    def use_missing_type(db: Any) -> None:
+        if "will be repeated after 42704" not in caplog.text:
+            db.exec_driver_sql("SELECT NULL::missing")
+
+    topic.send_ids("a1")
+    with started("psycopg2", size=2) as stack:
+        event.listen(stack.source, "begin", use_missing_type)
+        consumer = stack.consumer("billing", stack.book)
+        topic.consume_while(stack, consumer, lambda: stack.until(ledger))
+    assert ledger() == ["a1"] and "will be repeated after 42704" in caplog.text
+
+
 def test_the_third_start_at_a_record_stores_the_first_poll_with_a_new_message(topic: Topic, caplog: LogCaptureFixture) -> None:
     """The two earlier processes have groups of the same name in the inbox, but not in Kafka, which would wait for them."""
 
@@ -131,7 +148,68 @@ def test_the_third_start_at_a_record_stores_the_first_poll_with_a_new_message(to
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=2), scene)
     assert ([it for it in ledger() if it != "b1"], topic.committed()) == (["a1", "a2", "a3", "a4"], 5)
     assert were_stored["a2"] and were_stored["b1"] and caplog.text.count("the third start") == 1
-    assert value("SELECT count(*) FROM inbox.sequenced_message WHERE idempotence_id = 'a4'") == were_stored["a4"] == 0
+    assert not were_stored["a4"]
+
+
+def count_two_starts(topic: Topic) -> None:
+    record = f"{topic.name} {topic.name}-0@0 {SENT_AT}"
+    execute(f"SELECT inbox.inbox_claim('billing: starts', '{record} ' || it) FROM generate_series(1, 2) AS it")
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_an_override_of_process_batch_also_sees_the_records_of_a_third_start(name: str, topic: Topic) -> None:
+    def process_batch(consumer: Any, given: list[Message]) -> Any:
+        return base.process_batch(consumer, [replace(it, id=f"our {it.id}", headers=None) for it in given if it.id != "theirs"])
+
+    async def handle(db: Any, message: Message) -> None:
+        were_stored.append(message.message_id is not None)
+        await stack.book(db, message)
+
+    were_stored: list[bool] = []
+    for id in "theirs", "a1":
+        topic.send(id)
+    count_two_starts(topic)
+    with started(name, size=4) as stack:
+        base = stack.consumer_class
+        stack.consumer_class = type("Filter", (base,), {"process_batch": process_batch})
+        topic.consume_while(stack, stack.consumer("billing", handle), lambda: stack.until(ledger))
+    assert (ledger(), were_stored) == (["our a1"], [True])
+
+
+@mark.parametrize(("name", "concurrency"), [("psycopg2", 1), ("django", 2), ("asyncpg", 2)])
+def test_a_job_also_finishes_the_records_of_a_third_start(
+    name: str, concurrency: int, topic: Topic, caplog: LogCaptureFixture
+) -> None:
+    def identify(message: Message) -> Message:
+        if message.id == ids[-1]:
+            topic.stop.set()
+        return message
+
+    ids = [f"a{it}" for it in range(30)]
+    for id in ids:
+        topic.send(id)
+    count_two_starts(topic)
+    with started(name, size=4) as stack:
+        consumer = stack.consumer("billing", stack.book, concurrency=concurrency)
+        stack.run(consume(consumer, topic.config, [topic.name], identify=identify, stop=topic.stop, finish_on_stop=True))
+    assert (ledger(), topic.committed()) == (ids, 30) and "the third start" in caplog.text
+
+
+def test_djangos_reader_keeps_no_connection_from_counting_a_start(topic: Topic) -> None:
+    def identify(message: Message) -> Message:
+        kept.append(connection.connection)
+        return message
+
+    async def scene() -> None:
+        topic.send_ids("a1")
+        await stack.until(ledger)
+        topic.send_ids("a2")
+        await stack.until(lambda: len(ledger()) == 2)
+
+    kept: list[object] = []
+    with started("django") as stack:
+        topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), scene, identify=identify)
+    assert kept == [None, None]
 
 
 def test_a_start_is_counted_under_the_longest_name(topic: Topic) -> None:
@@ -159,9 +237,9 @@ def test_a_topic_with_a_new_id_is_read_from_its_beginning() -> None:
     library = LibraryLog(settings, group.note_recreated)
     offsets.assign(KEY, None)
     tickets = offsets.read([(KEY, 5, None)])
-    library.log(logging.DEBUG, "%s", f"Topic orders changed id from {'A' * 22} to first")
+    library.log(logging.DEBUG, *LINE, f"Topic orders changed id from {'A' * 22} to first")
     assert group.end_poll(kafka) == set()
-    library.log(logging.DEBUG, "%s", "Topic orders changed id from first to second")
+    library.log(logging.DEBUG, *LINE, "Topic orders changed id from first to second")
     assert group.end_poll(kafka) == {"orders"}
     offsets.finish(tickets)
     assert offsets.due() == {}
@@ -175,5 +253,6 @@ def test_the_application_gets_the_librarys_lines_that_it_wants(
     logger = Mock()
     for given in settings, settings | {"logger": logger}:
         for level in logging.DEBUG, logging.INFO, logging.WARNING:
-            LibraryLog(given, print).log(level, "%s", "text")
-    assert capsys.readouterr().err.count("text") == logger.log.call_count == lines
+            LibraryLog(given, print).log(level, *LINE, "text")
+    printed = capsys.readouterr().err.splitlines()
+    assert len(printed) == logger.log.call_count == lines and re.fullmatch(r"%4\|[\d.]+\|FACILITY\|client\| text", printed[-1])

@@ -7,6 +7,7 @@ in another way, and to be in time, each poll would need one.
 import logging
 import re
 import sys
+import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -26,15 +27,14 @@ class LibraryLog:
     def settings(self) -> dict[str, Any]:
         return {"logger": self, "debug": f"{own},metadata" if (own := self.own.get("debug")) else "metadata"}
 
-    def log(self, level: int, text: str, *values: str) -> None:
+    def log(self, level: int, template: str, facility: str, client: str, text: str) -> None:
         """confluent-kafka calls it during a poll, before that returns any record which was fetched after the line."""
-        line = text % values
-        if (found := NEW_ID.search(line)) and NO_ID not in (found[2], found[3]):
+        if (found := NEW_ID.search(text)) and NO_ID not in (found[2], found[3]):
             self.on_recreated(found[1])
         # With `debug`, librdkafka ignores log_level.
         if not self.own.get("debug") and level < LEVELS[int(self.own.get("log_level", DEFAULT_LOG_LEVEL))]:
             return
         if logger := self.own.get("logger"):
-            logger.log(level, text, *values)
-        else:
-            print(f"{logging.getLevelName(level)} {line}", file=sys.stderr)
+            logger.log(level, template, facility, client, text)
+        else:  # as librdkafka would have written it
+            print(f"%{LEVELS.index(level)}|{time.time():.3f}|{facility}|{client}| {text}", file=sys.stderr)

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from .._cancellation import Cancelled, WorkerState, current_worker
 from .._consumers import Async, Blocking
 from .._deadline import PROMPT_SECONDS
-from .._errors import kind_and_stack, lacks_sequence, note_record, noted_record
+from .._errors import kind_and_stack, lacks_sequence, noted_record
 from .._message import Message
 from .._policy import DEFAULT_LIST_SIZE, Policy
 from .._processor import requested_delay
@@ -48,6 +48,7 @@ class Service:
 
     stop: Event  # the application's, or that of the signals
     start_in_thread: Start  # starts a task in the one thread that may call the client
+    working: Task  # runs the workers
 
     def __init__(self, consumer: Blocking[Any] | Async[Any], client: Client, identify: Identify | None, finish_on_stop: bool) -> None:
         self.consumer, self.client, self.identify, self.finish_on_stop = consumer, client, identify, finish_on_stop
@@ -84,8 +85,8 @@ class Service:
             raise self.errors[0]
 
     async def run_both(self, start: Start) -> None:
-        reading, working = start(self.guard(self.receive)), start(self.guard(self.work))
-        storing = start(self.guard(self.store_offsets))
+        self.working = start(self.guard(self.work))
+        reading, storing = start(self.guard(self.receive)), start(self.guard(self.store_offsets))
         try:
             while not self.is_stopping():  # we cannot wait for `stop`, which may be of the other style
                 await self.style.wait(self.stopping, TICK_SECONDS)
@@ -93,11 +94,11 @@ class Service:
             self.stopping.set()
             try:
                 await self.end_reader(reading)
-                await join(self.style, working, math.inf)  # work() obeys the shutdown_timeout itself
+                await join(self.style, self.working, math.inf)  # work() obeys the shutdown_timeout itself
             finally:
                 self.reader.cancel()
                 self.halting.set()
-                for it in reading, working, storing:
+                for it in reading, self.working, storing:
                     it.cancel()
 
     async def end_reader(self, reading: Task) -> None:
@@ -177,7 +178,19 @@ class Service:
             has_room = not dispatcher or await dispatcher.wait_for_room()
         while self.client.offsets.unfinished and not self.is_halting():  # only with finish_on_stop
             await self.style.wait(self.halting, TICK_SECONDS)
+        if self.starts.has_stored and not self.is_halting():  # also only then
+            await self.reader.join(self.style, self.working, math.inf)
+            await self.repeat(self.process_stored)
         self.halting.set()
+
+    async def process_stored(self) -> None:
+        """Runs what store_suspects() has left to the workers. They end at the stop, so a job would return with nothing done."""
+        consumer = self.consumer
+        while not self.is_halting() and (due := await consumer._poll(1)):
+            if consumer._overrides("process"):
+                await self.style.call(consumer.process, due[0])
+            else:
+                await consumer._process(due[0])
 
     async def pass_on(self, records: list[Record], dispatcher: Dispatcher | None) -> None:
         while records:
@@ -244,11 +257,12 @@ class Service:
         return other_messages, other_tickets
 
     async def store(self, message: Message) -> None:
+        """Goes through process_batch(), because an override of that may change or drop the message."""
+        self.reader.store_instead = partial(self.starts.store, message)
         try:
-            await self.starts.store(message)
-        except Exception as error:
-            note_record(error, message.headers)
-            raise
+            await self.process_batch([message])
+        finally:
+            self.reader.store_instead = None
 
     async def process_batch(self, messages: list[Message]) -> None:
         if self.consumer._overrides("process_batch"):

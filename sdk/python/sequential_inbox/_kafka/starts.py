@@ -12,8 +12,8 @@ import logging
 from typing import Any
 
 from .._consumers import AnyStyle
-from .._errors import kind_and_stack
-from .._message import Message
+from .._errors import kind_and_stack, note_record
+from .._message import Message, Outcome
 from .identity import place
 
 SUFFIX = ": starts"
@@ -29,6 +29,7 @@ class Starts:
         self.counted: set[str] = set()  # the partitions that this loop has read
         self.storing: set[str] = set()
         self.ending: set[str] = set()  # those of `storing` that have had a new message in this poll
+        self.has_stored = False  # whether it has stored a new message
 
     async def count(self, messages: list[Message]) -> None:
         """Counts a start for each partition that this loop has not read before."""
@@ -42,6 +43,8 @@ class Starts:
         except Exception as error:  # the records themselves will meet it again, and report it
             log.debug("%s: a start is not counted after %s\n%s", self.consumer.name, *kind_and_stack(error))
             return
+        finally:  # the reader may never need a connection again, and Django would keep it open
+            self.consumer._style.close_connections()
         for (partition, message), is_third in zip(firsts.items(), are_third, strict=True):
             if is_third:
                 self.storing.add(partition)
@@ -54,9 +57,17 @@ class Starts:
     def must_store(self, message: Message) -> bool:
         return bool(self.storing) and partition_of(message) in self.storing
 
-    async def store(self, message: Message) -> None:
-        if await self.consumer._put(message, None):
-            self.ending.add(partition_of(message))
+    async def store(self, record: Message, message: Message) -> Outcome:
+        """`message` is the record's, or what an override of process_batch() has made of that."""
+        try:
+            is_new = await self.consumer._put(message, None)
+        except Exception as error:
+            note_record(error, record.headers)
+            raise
+        if is_new:
+            self.ending.add(partition_of(record))
+            self.has_stored = True
+        return "not_taken"
 
     def end_poll(self) -> None:
         self.storing -= self.ending
