@@ -23,7 +23,10 @@ use rdkafka::{
     consumer::{Consumer as _, ConsumerContext, DefaultConsumerContext},
     error::KafkaError,
 };
-use tokio::{sync::oneshot, time};
+use tokio::{
+    sync::oneshot,
+    time::{self, Instant},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -264,17 +267,24 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
             let _guard = stop.clone().drop_guard();
             stop.run_until_cancelled(shutdown).await;
             info!(consumer = consumer.policy.name, "stopping");
+            Instant::now()
         };
-        let (received, worked, ()) = join3(receiving, working, waiting).await;
-        Ok(received.map(|()| worked)??)
+        let (received, worked, stopped_at) = join3(receiving, working, waiting).await;
+        let has_stored_suspects = received?;
+        worked?;
+        if self.finish_on_stop && has_stored_suspects {
+            suspects::finish_stored(consumer, stopped_at).await?;
+        }
+        Ok(())
     }
 
+    /// Reads until the stop. Returns whether it has stored suspects.
     async fn receive<P: Pool>(
         &self,
         kafka: &Client<impl ConsumerContext + 'static>,
         consumer: &Consumer<P>,
         ending: &Ending,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (policy, group) = (&consumer.policy, &kafka.context().group);
         // Other consumers keep the order between keys too.
         let reads_on = policy.concurrency > 1 && policy.isolation != Some(Isolation::Serializable);
@@ -290,7 +300,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
             suspects: Suspects::new(self.config.get("group.id").unwrap_or_default()),
         };
         // An error must outlive the running handlers, also if the shutdown timeout ends them.
-        let mut result = Ok(());
+        let mut result = Ok(false);
         let reading = async {
             let _guard = ending.halt.clone().drop_guard();
             result = reader.run().await;

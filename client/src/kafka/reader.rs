@@ -52,8 +52,9 @@ where
     C: ConsumerContext + 'static,
     P: Pool,
 {
-    /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next.
-    pub(super) async fn run(mut self) -> Result<(), Error> {
+    /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next. Returns
+    /// whether it has stored suspects.
+    pub(super) async fn run(mut self) -> Result<bool, Error> {
         let (kafka, Ending { stop, halt }) = (self.kafka, self.ending);
         // A poll fills a list or a batch, but never waits for more records.
         let full_size = self.consumer.policy.batch_size.max(100);
@@ -73,7 +74,7 @@ where
             halt.run_until_cancelled(dispatcher.wait_until_empty())
                 .await;
         }
-        Ok(())
+        Ok(self.suspects.has_had_any())
     }
 
     async fn pass_poll(

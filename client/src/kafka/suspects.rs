@@ -7,14 +7,19 @@
 use std::{
     collections::{HashMap, HashSet},
     mem,
+    time::Duration,
 };
 
 use rdkafka::message::{BorrowedMessage, Message as _};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::record::place;
-use crate::consumer::{Consumer, Pool};
+use crate::{
+    consumer::{Consumer, Pool},
+    error::Error,
+};
 
 /// So many bytes of the group's name go into the id of a start, which must stay within the inbox's limit.
 const LONGEST_GROUP: usize = 512;
@@ -25,6 +30,7 @@ pub(super) struct Suspects<'k> {
     topics: HashMap<String, HashMap<i32, bool>>,
     /// The partitions of which a new message was stored in this poll.
     have_news: HashSet<(String, i32)>,
+    has_had_any: bool,
 }
 
 impl<'k> Suspects<'k> {
@@ -33,6 +39,7 @@ impl<'k> Suspects<'k> {
             group: &group[..group.floor_char_boundary(LONGEST_GROUP)],
             topics: HashMap::new(),
             have_news: HashSet::new(),
+            has_had_any: false,
         }
     }
 
@@ -74,7 +81,12 @@ impl<'k> Suspects<'k> {
                 "this is the third start at the record, so the next records are stored in case one crashes the process"
             );
             self.set(record.topic(), record.partition(), true);
+            self.has_had_any = true;
         }
+    }
+
+    pub(super) fn has_had_any(&self) -> bool {
+        self.has_had_any
     }
 
     pub(super) fn contains(&self, record: &BorrowedMessage<'_>) -> bool {
@@ -102,4 +114,26 @@ impl<'k> Suspects<'k> {
         let partitions = self.topics.entry(topic.to_owned()).or_default();
         partitions.insert(partition, is_suspect);
     }
+}
+
+/// Processes the stored messages that are due, within what is left of the `shutdown_timeout`. The workers end at the
+/// stop, so a job would otherwise return without having run the suspects that it has read.
+pub(super) async fn finish_stored<P: Pool>(
+    consumer: &Consumer<P>,
+    stopped_at: Instant,
+) -> Result<(), Error> {
+    let processing = async {
+        // A crash counts against every message that the process has leased, so it leases only one at a time.
+        while let Some(message) = consumer.poll(1).await?.pop() {
+            consumer.process(&message).await?;
+        }
+        Ok(())
+    };
+    let limit = consumer.policy.shutdown_timeout.unwrap_or(Duration::MAX);
+    let finishing = timeout(limit.saturating_sub(stopped_at.elapsed()), processing);
+    finishing.await.unwrap_or_else(|_| {
+        let consumer = &*consumer.policy.name;
+        warn!(consumer, "a poll was cancelled at the shutdown timeout");
+        Ok(())
+    })
 }

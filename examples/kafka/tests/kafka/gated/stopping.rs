@@ -69,6 +69,30 @@ fn a_job_that_stops_at_its_last_record_finishes_all() {
 }
 
 #[test]
+fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start() {
+    let scene = &mut job();
+    let gate = scene.shut('!');
+    scene.send_ids(0, "a-0! a-1 a-2");
+    scene.set("SHUTDOWN_SECONDS", 0);
+    for _ in 0..2 {
+        scene.start_instance();
+        scene.wait_until_blocked_by(&gate);
+        scene.stop();
+        scene.end_sessions("instance%");
+    }
+    scene.set("SHUTDOWN_SECONDS", 3600);
+    scene.start_instance();
+    scene.wait_for_rows("inbox.inbox_messages", 3);
+    scene.wait_until_blocked_by(&gate);
+    scene.instances[0].signal(Signal::SIGTERM);
+    let mut instance = stopping(scene);
+    drop(gate);
+    assert!(instance.wait().success());
+    assert!(instance.log().contains("this is the third start"));
+    assert_eq!(scene.effects(), "a-0 a-1 a-2");
+}
+
+#[test]
 fn a_job_identifies_the_rest_of_its_poll_and_reads_no_more() {
     for concurrency in [1, 4] {
         let (scene, folder) = (&mut job(), tempfile::tempdir().unwrap());
