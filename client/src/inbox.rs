@@ -28,17 +28,26 @@
 //! | the lower level | [`receive`], [`try_receive`], [`next()`], [`fail`] |
 
 pub(crate) mod call;
+pub(crate) mod deadline;
 pub(crate) mod delivery;
+pub(crate) mod driver;
+pub(crate) mod error;
 pub(crate) mod handling;
 pub(crate) mod install;
 mod key;
 pub(crate) mod lower;
+pub(crate) mod message;
+pub(crate) mod name;
+mod parse;
 mod process;
 pub(crate) mod protocol;
 pub(crate) mod session;
+pub(crate) mod text;
+pub(crate) mod verdict;
 
 pub use self::{
     call::{Call, Recorded, Retries},
+    driver::transaction::{Transaction, Work},
     install::install,
     key::{Key, TryClaim},
     lower::{
@@ -48,4 +57,3 @@ pub use self::{
     process::Handled,
     protocol::{Polled, done, poll, postpone, put, record_failure, take},
 };
-pub use crate::driver::transaction::{Transaction, Work};

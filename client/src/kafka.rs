@@ -31,31 +31,32 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::{
+    backlog::Backlog,
     context::Client,
     group::Group,
-    reader::{Ending, Reader, warn_of_repeat},
+    reader::{Ending, Reader},
     suspects::Suspects,
     watch::Watch,
 };
 use crate::{
-    consumer::{
-        Consumer, Isolation, Pool,
-        dispatch::{Dispatcher, TICK},
-    },
-    deadline::DEADLINE,
-    error::HandlerError,
-    message::Message,
+    consumer::{Consumer, Isolation, Pool},
+    inbox::{deadline::DEADLINE, error::HandlerError, message::Message},
     processing::policy::Policy,
+    scheduler::dispatcher::TICK,
 };
 
 mod advice;
+mod backlog;
+mod bounds;
 mod context;
 mod group;
 mod lookup;
+mod offsets;
 mod poll;
 mod reader;
 mod record;
 mod settings;
+mod starts;
 mod suspects;
 mod watch;
 
@@ -233,7 +234,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
     ) -> Result<(), Error> {
         let config = settings::complete(&self.config)?;
         let group = Group {
-            consumer: consumer.policy.name.clone(),
+            consumer: consumer.runner.policy.name.clone(),
             offsets: Arc::default(),
             starts_at_end: settings::starts_at_end(&config)?,
             fetch_wait: settings::fetch_wait(&config)?,
@@ -259,14 +260,14 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
         };
         let working = async {
             let _guard = stop.clone().drop_guard();
-            let workers = consumer.policy.concurrency;
+            let workers = consumer.runner.policy.concurrency;
             let result = consumer.work(workers, stop.cancelled()).await;
             result.inspect_err(|_| halt.cancel())
         };
         let waiting = async {
             let _guard = stop.clone().drop_guard();
             stop.run_until_cancelled(shutdown).await;
-            info!(consumer = consumer.policy.name, "stopping");
+            info!(consumer = consumer.runner.policy.name, "stopping");
             Instant::now()
         };
         let (received, worked, stopped_at) = join3(receiving, working, waiting).await;
@@ -285,18 +286,18 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
         consumer: &Consumer<P>,
         ending: &Ending,
     ) -> Result<bool, Error> {
-        let (policy, group) = (&consumer.policy, &kafka.context().group);
+        let (policy, group) = (&consumer.runner.policy, &kafka.context().group);
         // Other consumers keep the order between keys too.
         let reads_on = policy.concurrency > 1 && policy.isolation != Some(Isolation::Serializable);
-        let dispatcher = reads_on
-            .then(|| Dispatcher::new(consumer, &group.offsets, &ending.halt, warn_of_repeat));
+        let backlog =
+            reads_on.then(|| Backlog::new(&consumer.runner, &group.offsets, &ending.halt));
         let reader = Reader {
             identify: &self.identify,
             kafka,
             consumer,
-            dispatcher: dispatcher.as_deref(),
+            backlog: backlog.as_ref(),
             ending,
-            watch: Watch::start(policy, &consumer.shared.identifying),
+            watch: Watch::start(policy, &consumer.runner.shared.identifying),
             suspects: Suspects::new(self.config.get("group.id").unwrap_or_default()),
         };
         // An error must outlive the running handlers, also if the shutdown timeout ends them.
@@ -306,8 +307,8 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
             result = reader.run().await;
         };
         let dispatching = async {
-            if let Some(dispatcher) = &dispatcher {
-                dispatcher.run().await;
+            if let Some(backlog) = &backlog {
+                backlog.dispatcher.run().await;
             }
         };
         let storing = async {
@@ -315,6 +316,9 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
                 for _ in 0..TICKS_PER_POSITIONS {
                     time::sleep(TICK).await;
                     group.store(kafka);
+                    if let Some(backlog) = &backlog {
+                        backlog.warn_if_stalled(policy);
+                    }
                 }
                 group.pass_markers(kafka);
             }
@@ -324,7 +328,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
         group.pass_markers(kafka);
         group.store(kafka);
         self.log_unfinished(policy, group.offsets.lock().count_unfinished());
-        if dispatcher.is_some_and(|it| it.lacks_sequence()) {
+        if backlog.is_some_and(|it| it.dispatcher.lacks_sequence()) {
             return Err(Error::undeclared(policy));
         }
         result

@@ -14,22 +14,14 @@
 #[cfg(not(any(feature = "tokio-postgres", feature = "sqlx")))]
 compile_error!("enable the feature `tokio-postgres` or `sqlx`");
 
-// What all parts share.
-mod deadline;
-mod driver;
-mod error;
-mod message;
-mod name;
-mod parse;
-mod text;
-mod verdict;
-
-// Each of the next modules uses only those above it.
+// Each of these parts uses only those above it.
 pub mod inbox;
 
 mod processing;
 
 mod workers;
+
+mod scheduler;
 
 pub mod consumer;
 
@@ -37,12 +29,22 @@ pub mod consumer;
 pub mod kafka;
 
 #[cfg(feature = "kafka")]
+#[path = "kafka/cloudevents.rs"]
 pub mod cloudevents;
+
+/// These rules call no Kafka library, so their tests run without compiling one.
+#[cfg(all(test, not(feature = "kafka")))]
+mod kafka {
+    mod bounds;
+    mod offsets;
+}
 
 pub use crate::{
     consumer::Inbox,
-    driver::{Connection, Driver, Executor},
-    error::{Error, HandlerError},
-    message::{InstanceNumber, Message, RecordNumber},
-    verdict::{Permanent, Postpone},
+    inbox::{
+        driver::{Connection, Driver, Executor},
+        error::{Error, HandlerError},
+        message::{InstanceNumber, Message, RecordNumber},
+        verdict::{Permanent, Postpone},
+    },
 };

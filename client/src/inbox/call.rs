@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt, time::Duration};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value as Json;
 
-use crate::{
+use super::{
     driver::{Driver, Executor, Row, Value, transaction::Statements},
     error::Error,
     message::{Message, RecordNumber},
@@ -95,7 +95,7 @@ impl<'a, T> Call<'a, T> {
     /// The same as those of [`run`](Self::run).
     #[cfg(feature = "sync")]
     pub fn run_sync(self, transaction: &mut postgres::Transaction<'_>) -> Result<T, Error> {
-        (self.read)(crate::driver::sync::query(
+        (self.read)(crate::inbox::driver::sync::query(
             transaction,
             &self.sql(),
             &self.values,

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::{
+use super::{
     driver::Value,
     error::Error,
     message::Message,

@@ -9,10 +9,11 @@ use serde::de::IgnoredAny;
 use super::{
     call::{Call, read_json},
     delivery::Delivery,
+    driver::Row,
+    error::Error,
     protocol::arguments,
     session::{RESTORE_LOCK_TIMEOUT, Session, Setting},
 };
-use crate::{driver::Row, error::Error};
 
 /// What [`take_all`] returns.
 pub(crate) struct Taken {

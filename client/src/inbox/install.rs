@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::call::text;
-use crate::{
+use super::{
+    call::text,
     driver::{Connection, Driver, Executor, Nesting, Value},
     error::Error,
 };

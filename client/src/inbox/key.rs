@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::call::{Call, interval, number, read_json, text};
-use crate::{
+use super::{
+    call::{Call, interval, number, read_json, text},
     driver::Value,
     message::{InstanceNumber, Message},
     text::{headers, identifier, without_nul},

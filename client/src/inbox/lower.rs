@@ -7,11 +7,9 @@ use serde_json::{Value as Json, json};
 
 use super::{
     call::{Call, interval, number, read_json, read_stored, text},
-    key::{Key, TryClaim},
-};
-use crate::{
     driver::{Row, Value},
     error::Error,
+    key::{Key, TryClaim},
     message::{InstanceNumber, Message, RecordNumber},
     text::{headers, identifier, without_nul},
 };

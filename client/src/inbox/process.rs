@@ -3,10 +3,10 @@
 use futures_util::future::BoxFuture;
 use tracing::{debug, error};
 
-use super::key::Key;
-use crate::{
+use super::{
     driver::transaction::{Statements, Transaction, Work, execute},
     error::{Error, HandlerError, sqlstate_in, with_causes},
+    key::Key,
     message::Message,
     text::as_ascii,
     verdict::Verdict,
@@ -94,7 +94,7 @@ impl Key<'_> {
         use futures_util::FutureExt;
 
         let pending = || Error::database("the blocking driver has not blocked");
-        let mut transaction = crate::driver::sync::Blocking(transaction);
+        let mut transaction = crate::inbox::driver::sync::Blocking(transaction);
         let is_new = self
             .open(&mut transaction)
             .now_or_never()

@@ -5,8 +5,6 @@ use std::{borrow::Cow, time::Duration};
 use super::{
     call::{Call, Recorded, Retries, interval, read_json, read_stored, text},
     delivery::{BATCH_LIMIT, Delivery},
-};
-use crate::{
     driver::{Row, Value},
     error::Error,
     message::{Message, PolledBy},

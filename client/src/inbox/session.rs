@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::call::{Call, number, read_json, text};
-use crate::{
+use super::{
+    call::{Call, number, read_json, text},
     deadline::{DEADLINE, within},
     driver::{Driver, Value},
     error::Error,

@@ -1,8 +1,23 @@
 //! Says what to do about an error that points to a wrong configuration. The log gets these fixed texts instead of the
 //! server's message, which can quote a payload.
 
+use tracing::warn;
+
+use crate::{inbox::error::Error, processing::policy::Policy};
+
+pub(super) fn warn_of_repeat(policy: &Policy, error: &Error) {
+    let (consumer, sqlstate) = (&*policy.name, error.sqlstate());
+    // Only the server's texts can quote a payload.
+    let reason = sqlstate.is_none().then(|| error.to_string());
+    let advice = sqlstate.and_then(advice_for);
+    warn!(
+        consumer,
+        sqlstate, reason, advice, "the records will be repeated"
+    );
+}
+
 /// Returns the advice for an SQLSTATE. The clients for the other languages have the same list.
-pub(super) fn advice_for(sqlstate: &str) -> Option<&'static str> {
+fn advice_for(sqlstate: &str) -> Option<&'static str> {
     Some(match sqlstate {
         "22023" => {
             "check whether the message's type, by default its topic, belongs to another sequence"

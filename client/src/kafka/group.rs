@@ -19,8 +19,10 @@ use rdkafka::{
 };
 use tracing::warn;
 
-use super::lookup::{Lookup, list_of};
-use crate::consumer::offsets::{Offsets, Place};
+use super::{
+    lookup::{Lookup, list_of},
+    offsets::{Offsets, Place},
+};
 
 pub(super) struct Group {
     pub(super) consumer: String,

@@ -14,7 +14,7 @@ use rdkafka::{
     error::{KafkaError, KafkaResult},
 };
 
-use crate::consumer::offsets::Place;
+use super::offsets::Place;
 
 const LIMIT: Duration = Duration::from_secs(5);
 

@@ -10,8 +10,7 @@ use rdkafka::{
 };
 use tracing::warn;
 
-use super::context::Client;
-use crate::consumer::offsets::Ticket;
+use super::{context::Client, offsets::Ticket};
 
 /// Waits for one record, and adds those that have already arrived. It leaves out the errors from which librdkafka
 /// recovers by itself, because the context has logged them.

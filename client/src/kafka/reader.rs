@@ -6,26 +6,22 @@ use rdkafka::{
 };
 use tokio::time;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 use super::{
     Error,
-    advice::advice_for,
+    advice::warn_of_repeat,
+    backlog::Backlog,
     context::Client,
+    offsets::Ticket,
     poll::next_poll,
     record::{self, Interruption},
     suspects::Suspects,
     watch::Watch,
 };
 use crate::{
-    consumer::{
-        Consumer, Pool,
-        dispatch::{Dispatcher, PAUSE, lacks_sequence},
-        offsets::Ticket,
-    },
-    error::HandlerError,
-    message::Message,
-    processing::policy::Policy,
+    consumer::{Consumer, Pool},
+    inbox::{error::HandlerError, message::Message},
+    scheduler::dispatcher::{PAUSE, lacks_sequence},
 };
 
 /// The two steps in which a call ends. Without `finish_on_stop`, they are one.
@@ -40,7 +36,7 @@ pub(super) struct Reader<'r, I, C: ConsumerContext + 'static, P: Pool> {
     pub(super) identify: &'r I,
     pub(super) kafka: &'r Client<C>,
     pub(super) consumer: &'r Consumer<P>,
-    pub(super) dispatcher: Option<&'r Dispatcher<P>>,
+    pub(super) backlog: Option<&'r Backlog<P>>,
     pub(super) ending: &'r Ending,
     pub(super) watch: Watch<'r>,
     pub(super) suspects: Suspects<'r>,
@@ -57,7 +53,7 @@ where
     pub(super) async fn run(mut self) -> Result<bool, Error> {
         let (kafka, Ending { stop, halt }) = (self.kafka, self.ending);
         // A poll fills a list or a batch, but never waits for more records.
-        let full_size = self.consumer.policy.batch_size.max(100);
+        let full_size = self.consumer.runner.policy.batch_size.max(100);
         let (mut stream, mut size) = (kafka.stream(), full_size);
         while let Some(poll) = stop
             .run_until_cancelled(next_poll(&mut stream, size, kafka))
@@ -65,13 +61,13 @@ where
         {
             let (records, tickets) = poll?;
             self.pass_poll(records, tickets).await?;
-            if let Some(dispatcher) = self.dispatcher {
-                let has_room = stop.run_until_cancelled(dispatcher.wait_for_room()).await;
+            if let Some(backlog) = self.backlog {
+                let has_room = stop.run_until_cancelled(backlog.wait_for_room()).await;
                 size = if has_room == Some(true) { full_size } else { 1 };
             }
         }
-        if let Some(dispatcher) = self.dispatcher {
-            halt.run_until_cancelled(dispatcher.wait_until_empty())
+        if let Some(backlog) = self.backlog {
+            halt.run_until_cancelled(backlog.dispatcher.wait_until_empty())
                 .await;
         }
         Ok(self.suspects.has_had_any())
@@ -111,8 +107,11 @@ where
     ) -> (Vec<Message<'m>>, Option<Interruption>) {
         let mut messages = Vec::new();
         for record in records {
-            let identifying =
-                record::identified(record, self.identify.clone(), &self.consumer.policy.name);
+            let identifying = record::identified(
+                record,
+                self.identify.clone(),
+                &self.consumer.runner.policy.name,
+            );
             match self.watch.during(record::place(record), identifying).await {
                 Ok(message) => messages.push(message),
                 Err(interruption) => return (messages, Some(interruption)),
@@ -148,8 +147,8 @@ where
         if others.is_empty() {
             return Ok(());
         }
-        if let Some(dispatcher) = self.dispatcher {
-            dispatcher.add(&others, their_tickets);
+        if let Some(backlog) = self.backlog {
+            backlog.dispatcher.add(&others, their_tickets);
         } else if self
             .repeat(|| consumer.process_batch(&others))
             .await?
@@ -165,7 +164,7 @@ where
         &self,
         call: impl Fn() -> F,
     ) -> Result<Option<T>, Error> {
-        let (policy, halt) = (&self.consumer.policy, &self.ending.halt);
+        let (policy, halt) = (&self.consumer.runner.policy, &self.ending.halt);
         loop {
             match call().await {
                 Ok(answer) => return Ok(Some(answer)),
@@ -177,15 +176,4 @@ where
             }
         }
     }
-}
-
-pub(super) fn warn_of_repeat(policy: &Policy, error: &crate::Error) {
-    let (consumer, sqlstate) = (&*policy.name, error.sqlstate());
-    // Only the server's texts can quote a payload.
-    let reason = sqlstate.is_none().then(|| error.to_string());
-    let advice = sqlstate.and_then(advice_for);
-    warn!(
-        consumer,
-        sqlstate, reason, advice, "the records will be repeated"
-    );
 }

@@ -18,11 +18,13 @@ use tracing::warn;
 
 use super::Error;
 use crate::{
-    consumer::dispatch::PAUSE,
-    error::{HandlerError, chain, with_causes},
-    message::Message,
-    text::{as_ascii, without_nul},
-    verdict::Verdict,
+    inbox::{
+        error::{HandlerError, chain, with_causes},
+        message::Message,
+        text::{as_ascii, without_nul},
+        verdict::Verdict,
+    },
+    scheduler::dispatcher::PAUSE,
 };
 
 /// The most characters of an error of `identify` that its dead letter keeps.

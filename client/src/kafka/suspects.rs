@@ -15,10 +15,10 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::record::place;
+use super::{record::place, starts::count_starts};
 use crate::{
     consumer::{Consumer, Pool},
-    error::Error,
+    inbox::error::Error,
 };
 
 /// So many bytes of the group's name go into the id of a start, which must stay within the inbox's limit.
@@ -68,8 +68,10 @@ impl<'k> Suspects<'k> {
         }
 
         let ids = Vec::from_iter(firsts.iter().map(|it| self.id_of_start(it)));
-        let counted = stop.run_until_cancelled(consumer.count_starts(&ids)).await;
-        let consumer = &*consumer.policy.name;
+        let counted = stop
+            .run_until_cancelled(count_starts(&consumer.runner, &ids))
+            .await;
+        let consumer = &*consumer.runner.policy.name;
         let repeated = counted.transpose().unwrap_or_else(|error| {
             debug!(consumer, %error, "cannot count this start");
             None
@@ -129,10 +131,14 @@ pub(super) async fn finish_stored<P: Pool>(
         }
         Ok(())
     };
-    let limit = consumer.policy.shutdown_timeout.unwrap_or(Duration::MAX);
+    let limit = consumer
+        .runner
+        .policy
+        .shutdown_timeout
+        .unwrap_or(Duration::MAX);
     let finishing = timeout(limit.saturating_sub(stopped_at.elapsed()), processing);
     finishing.await.unwrap_or_else(|_| {
-        let consumer = &*consumer.policy.name;
+        let consumer = &*consumer.runner.policy.name;
         warn!(consumer, "a poll was cancelled at the shutdown timeout");
         Ok(())
     })

@@ -3,11 +3,11 @@
 
 use std::mem;
 
-use crate::{
+use crate::inbox::{
     deadline::{DEADLINE, within},
     driver::{Driver, echo},
     error::Error,
-    inbox::session::{self, Session},
+    session::{self, Session},
 };
 
 /// A pool's connection. It goes back to the pool when it is dropped.

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use super::{outcome::Outcome, policy::Policy, shared::Shared, transaction::store};
-use crate::{
+use crate::inbox::{
+    call::{Recorded, Retries},
+    delivery::Delivery,
     driver::Driver,
     error::{Error, HandlerError, is_timeout, with_causes},
-    inbox::{
-        call::{Recorded, Retries},
-        delivery::Delivery,
-        protocol::{postpone_of, record_failure_of},
-    },
+    protocol::{postpone_of, record_failure_of},
     text::{as_ascii, without_nul},
     verdict::Verdict,
 };

@@ -7,11 +7,11 @@ use tokio::time;
 use tracing::warn;
 
 use super::{policy::Policy, running::StartTimes, shared::Shared, transaction::Transaction};
-use crate::{
+use crate::inbox::{
     deadline::timeout,
+    delivery::Delivery,
     driver::Driver,
     error::{DefaultLimit, HandlerError},
-    inbox::delivery::Delivery,
     message::Message,
 };
 

@@ -1,10 +1,7 @@
 //! A message on its way through the processor.
 
 use super::{failure::Failure, marks::Marks};
-use crate::{
-    inbox::{delivery::Delivery, protocol::Polled},
-    message::Message,
-};
+use crate::inbox::{delivery::Delivery, message::Message, protocol::Polled};
 
 #[derive(Debug)]
 pub(crate) struct Job<'m> {

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::{
+use crate::inbox::{
     deadline::{DEADLINE, timeout, within},
     error::{BehindTrial, Error},
 };

@@ -31,7 +31,7 @@ use tokio::{
 use tracing::warn;
 
 use super::policy::Policy;
-use crate::{deadline::DEADLINE, error::Error};
+use crate::inbox::{deadline::DEADLINE, error::Error};
 
 /// Once no call has succeeded for 10 seconds, a waiting call checks this often whether it should stop waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

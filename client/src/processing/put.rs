@@ -11,11 +11,7 @@ use super::{
     telemetry::log_failure,
     transaction::store,
 };
-use crate::{
-    driver::Driver,
-    error::Error,
-    inbox::{delivery::Delivery, protocol::put_of},
-};
+use crate::inbox::{delivery::Delivery, driver::Driver, error::Error, protocol::put_of};
 
 const MOST_REPEATS: u32 = 20;
 const LONGEST_REPEATING: Duration = Duration::from_secs(30);

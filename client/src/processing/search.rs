@@ -12,7 +12,7 @@ use super::{
     policy::Policy,
     shared::Shared,
 };
-use crate::{
+use crate::inbox::{
     error::{Error, is_timeout},
     name::Name,
     verdict::Verdict,

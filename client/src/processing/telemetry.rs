@@ -13,7 +13,7 @@ use super::{
     outcome::Outcome,
     policy::Policy,
 };
-use crate::{error::Error, inbox::delivery::Delivery};
+use crate::inbox::{delivery::Delivery, error::Error};
 
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod open_telemetry;

@@ -17,16 +17,16 @@ use super::{
     trickle::Flow,
 };
 use crate::{
-    deadline::{DEADLINE, within},
-    driver::{Driver, Nesting},
-    error::{Conflicts, Error},
     inbox::{
         call::Recorded,
+        deadline::{DEADLINE, within},
         delivery::Delivery,
+        driver::{Driver, Nesting},
+        error::{Conflicts, Error},
+        message::{Message, RecordNumber},
         protocol::{Polled, poll_runs, postpone_of},
         session::{self, Session, Setting},
     },
-    message::{Message, RecordNumber},
     processing::{
         job::{Alone, Job},
         policy::Policy,

@@ -167,7 +167,7 @@ fn contexts(jobs: &[Job<'_>]) -> Contexts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::Message;
+    use crate::inbox::message::Message;
 
     fn trickle(is_bulk: bool) -> Trickle {
         let policy = Policy {

@@ -14,6 +14,7 @@ mod envelope;
 mod examples;
 mod failures;
 mod key;
+mod layout;
 mod process;
 mod proxy;
 mod round_trips;

@@ -50,7 +50,7 @@ mod slow {
             .schema("public")
             .consumer("notes", hang, ());
         let mut consumer = consumer.lease(Duration::from_millis(100));
-        consumer.policy.shortest_default_limit = Duration::from_secs(2);
+        consumer.runner.policy.shortest_default_limit = Duration::from_secs(2);
 
         let messages = ["in its code", "in a statement"].map(|id| Message::new("noted", id, b""));
         let processing =

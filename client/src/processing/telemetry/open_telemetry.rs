@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use tracing::Span;
 use tracing_opentelemetry::OpenTelemetrySpanExt;
 
-use crate::message::Message;
+use crate::inbox::message::Message;
 
 const SCOPE: &str = "sequential_inbox";
 const ATTRIBUTES: [(&str, &str); 3] = [

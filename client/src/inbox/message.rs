@@ -5,7 +5,7 @@ use std::{borrow::Cow, fmt};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::text::{hexadecimal, identifier};
+use super::text::{hexadecimal, identifier};
 
 /// The number under which the inbox stores a message, for operator functions such as
 /// `inbox_retry`. Do not confuse it with the id that the producer gave the message.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tracing::warn;
 
-use crate::{
+use super::connection::{Connected, Pooled};
+use crate::inbox::{
     deadline::{DEADLINE, within},
     driver::{Driver, Nesting},
     error::{Error, InTransaction},
-    processing::connection::{Connected, Pooled},
 };
 
 /// An `sqlx::PgPool`, a `deadpool_postgres::Pool`, or a `bb8::Pool` of tokio-postgres.
@@ -49,7 +49,7 @@ pub trait Pool: Clone + Send + Sync + 'static {
 ///
 /// If a connection is inside a transaction that somebody has forgotten to end, our transaction would only be a
 /// savepoint in it, and commit nothing. Such a connection is closed, and another one is taken (W1).
-pub(super) fn connect<P: Pool>(
+pub(crate) fn connect<P: Pool>(
     pool: &P,
     nesting: Nesting,
 ) -> BoxFuture<'_, Connected<'_, P::Driver>> {
@@ -103,7 +103,7 @@ mod for_sqlx {
 
     use super::{BoxFuture, Connected, Duration, Pool};
     use crate::{
-        error::Error,
+        inbox::error::Error,
         processing::connection::{Pooled, release_after_probe},
     };
 
@@ -153,8 +153,7 @@ mod for_deadpool {
 
     use super::{BoxFuture, Connected, Duration, Pool};
     use crate::{
-        deadline::DEADLINE,
-        error::Error,
+        inbox::{deadline::DEADLINE, error::Error},
         processing::connection::{Pooled, release_after_probe},
     };
 
@@ -220,8 +219,7 @@ mod for_bb8 {
 
     use super::{BoxFuture, Connected, Pool};
     use crate::{
-        deadline::DEADLINE,
-        error::Error,
+        inbox::{deadline::DEADLINE, error::Error},
         processing::connection::{Pooled, release_after_probe},
     };
 

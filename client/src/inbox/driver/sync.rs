@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use postgres::Transaction;
 
 use super::{Row, Value, tokio_postgres::last_text, transaction::Statements};
-use crate::error::Error;
+use crate::inbox::error::Error;
 
 pub(crate) fn query(
     transaction: &mut Transaction<'_>,

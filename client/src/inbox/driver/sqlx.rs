@@ -11,7 +11,7 @@ use super::{
     Driver, Executor, Isolation, Nesting, Row, Value, echo, require_test,
     transaction::{self, Statements, Work, execute},
 };
-use crate::{
+use crate::inbox::{
     deadline::{DEADLINE, within},
     error::{Error, HandlerError, sqlstate_in},
 };

@@ -4,7 +4,7 @@ use std::{borrow::Cow, marker::PhantomData, ops::DerefMut};
 
 use futures_util::future::BoxFuture;
 
-use crate::error::Error;
+use super::error::Error;
 
 pub(crate) mod echo;
 #[cfg(feature = "sqlx")]
@@ -49,7 +49,7 @@ async fn require_test(connection: &mut impl Driver) -> Result<(), Error> {
     let probe = "SAVEPOINT inbox_test; RELEASE inbox_test".to_owned();
     match connection.probe(probe).await {
         Err(error) if error.sqlstate() == Some("25P01") => {
-            Err(Error::database(crate::error::NoTest))
+            Err(Error::database(crate::inbox::error::NoTest))
         }
         result => result.map(drop),
     }

@@ -8,7 +8,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::Driver;
-use crate::error::Error;
+use crate::inbox::error::Error;
 
 /// Each echo has a new number. Otherwise the unread answer to an echo whose future was dropped could pass for the
 /// answer to the next one.

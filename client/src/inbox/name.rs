@@ -1,6 +1,6 @@
 //! How a handler's error names one of its messages.
 
-use crate::{message::Message, text::identifier};
+use super::{message::Message, text::identifier};
 
 /// The type, id and context of a message, as the inbox stores them.
 #[derive(Debug, PartialEq, Eq)]

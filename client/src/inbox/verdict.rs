@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{
+use super::{
     error::{HandlerError, chain},
     message::Message,
     name::Name,

@@ -13,16 +13,20 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{Consumer, Isolation, Outcome, Pool};
+use super::runner::Runner;
 use crate::{
-    driver::Driver,
-    error::Error,
+    inbox::{
+        driver::{Driver, Isolation},
+        error::Error,
+    },
     processing::{
         batch_size::SMALLEST_BATCH,
         bulk::MESSAGES_PER_TASK,
         connection::{Connected, Slot},
         job::Job,
+        outcome::Outcome,
         permits::{Caller, PermitInUse, Permits},
+        pool::Pool,
         telemetry::in_current_trace,
     },
 };
@@ -32,7 +36,7 @@ type Group = Vec<(usize, Job<'static>)>;
 
 /// What the tasks of one `process_batch` have in common.
 struct Call<P: Pool> {
-    consumer: Consumer<P>,
+    runner: Runner<P>,
     caller: Caller,
     /// The groups that no task has taken yet.
     groups: Mutex<VecDeque<Group>>,
@@ -54,26 +58,26 @@ pub(super) enum Interruption {
 
 /// Processes the jobs in up to `concurrency` tasks, and returns the outcomes in the order of the jobs. Dropping the
 /// future aborts the tasks.
-pub(super) async fn process<P: Pool>(
-    consumer: &Consumer<P>,
+pub(crate) async fn process<P: Pool>(
+    runner: &Runner<P>,
     jobs: Vec<Job<'_>>,
 ) -> Result<Vec<Outcome>, Error> {
     let messages = jobs.len();
-    let groups = match consumer.policy.isolation {
+    let groups = match runner.policy.isolation {
         // At this level, even the `inbox_take` calls of unrelated contexts conflict, so all messages form one group.
         Some(Isolation::Serializable) => {
             vec![jobs.into_iter().map(Job::into_owned).enumerate().collect()]
         }
         _ => group(jobs),
     };
-    let mut most_tasks = most_tasks(consumer);
-    if consumer.policy.is_bulk {
+    let mut most_tasks = most_tasks(runner);
+    if runner.policy.is_bulk {
         most_tasks = (messages / MESSAGES_PER_TASK).clamp(1, most_tasks);
     }
     let task_count = most_tasks.min(groups.len());
     let call = Arc::new(Call {
-        consumer: consumer.clone(),
-        caller: Caller::with_tasks(&consumer.shared.permits, &consumer.policy),
+        runner: runner.clone(),
+        caller: Caller::with_tasks(&runner.shared.permits, &runner.policy),
         groups: Mutex::new(groups.into()),
         messages_per_task: messages.div_ceil(most_tasks),
         rests: Mutex::default(),
@@ -83,7 +87,7 @@ pub(super) async fn process<P: Pool>(
     let mut tasks: JoinSet<_> = (0..task_count)
         .map(|_| {
             in_current_trace(
-                consumer
+                runner
                     .shared
                     .permits
                     .mark_holder(Arc::clone(&call).run_task()),
@@ -111,13 +115,13 @@ pub(super) async fn process<P: Pool>(
 }
 
 /// Processes the jobs in the caller's task, with a permit for each transaction.
-pub(super) async fn process_serially<P: Pool>(
-    consumer: &Consumer<P>,
+pub(crate) async fn process_serially<P: Pool>(
+    runner: &Runner<P>,
     jobs: &mut [Job<'_>],
 ) -> Result<Vec<Outcome>, Error> {
-    let connect = || consumer.connect();
-    let caller = Caller::new(&consumer.shared.permits, &consumer.policy);
-    let (mut processor, mut outcomes) = (consumer.processor(&connect), Vec::new());
+    let connect = || runner.connect();
+    let caller = Caller::new(&runner.shared.permits, &runner.policy);
+    let (mut processor, mut outcomes) = (runner.processor(&connect), Vec::new());
     while outcomes.len() < jobs.len() {
         let mut permit = Some(acquire_permit(&caller, &mut processor.slot).await?);
         let processing = processor.process_all(
@@ -133,18 +137,18 @@ pub(super) async fn process_serially<P: Pool>(
     Ok(outcomes)
 }
 
-pub(super) fn most_tasks<P: Pool>(consumer: &Consumer<P>) -> usize {
-    Permits::count(consumer.pool.capacity()).min(consumer.policy.concurrency)
+pub(super) fn most_tasks<P: Pool>(runner: &Runner<P>) -> usize {
+    Permits::count(runner.pool.capacity()).min(runner.policy.concurrency)
 }
 
 /// Returns how many messages a task should take at once: enough to fill a batch or a bulk handler's list, but at most
 /// `messages_per_task`, so that other tasks are not left idle.
-pub(super) fn share_size<P: Pool>(consumer: &Consumer<P>, messages_per_task: usize) -> usize {
-    if consumer.policy.is_bulk {
-        let length = consumer.shared.list_length.get(consumer.policy.batch_size);
+pub(super) fn share_size<P: Pool>(runner: &Runner<P>, messages_per_task: usize) -> usize {
+    if runner.policy.is_bulk {
+        let length = runner.shared.list_length.get(runner.policy.batch_size);
         return length.min(messages_per_task);
     }
-    match consumer.size.get().min(messages_per_task) {
+    match runner.size.get().min(messages_per_task) {
         ..SMALLEST_BATCH => 1,
         size => size,
     }
@@ -196,9 +200,9 @@ fn renew_permit<'t>(
 
 impl<P: Pool> Call<P> {
     async fn run_task(self: Arc<Self>) -> Result<(), Interruption> {
-        let (pool, caller, stop) = (&self.consumer.pool, &self.caller, &self.stop);
-        let connect = || self.consumer.connect();
-        let mut processor = self.consumer.processor(&connect);
+        let (pool, caller, stop) = (&self.runner.pool, &self.caller, &self.stop);
+        let connect = || self.runner.connect();
+        let mut processor = self.runner.processor(&connect);
         while self.has_work() {
             // Connect before taking a share. If the pool then refuses or times out, this task holds no message, and the
             // other tasks can do its work.
@@ -248,7 +252,7 @@ impl<P: Pool> Call<P> {
         if let Some(rest) = self.rests.lock().pop_front() {
             return rest;
         }
-        let wanted = share_size(&self.consumer, self.messages_per_task);
+        let wanted = share_size(&self.runner, self.messages_per_task);
         let (mut groups, mut share) = (self.groups.lock(), Group::new());
         while share.len() < wanted
             && let Some(group) = groups.pop_front()

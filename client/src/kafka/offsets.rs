@@ -16,11 +16,11 @@
 use std::collections::{HashMap, VecDeque};
 
 /// A topic and one of its partitions.
-pub(crate) type Place<'t> = (&'t str, i32);
+pub(super) type Place<'t> = (&'t str, i32);
 
 /// It is not `Clone`, so it can be finished only once.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(super) struct Ticket {
     /// An index of `Offsets::partitions`.
     partition: usize,
     /// How many records of that partition were read before.
@@ -28,7 +28,7 @@ pub(crate) struct Ticket {
 }
 
 #[derive(Default)]
-pub(crate) struct Offsets {
+pub(super) struct Offsets {
     partitions: Vec<Partition>,
     indexes: HashMap<String, HashMap<i32, usize>>,
     unfinished: usize,
@@ -97,23 +97,23 @@ impl Partition {
 }
 
 impl Offsets {
-    pub(crate) fn count_unfinished(&self) -> usize {
+    pub(super) fn count_unfinished(&self) -> usize {
         self.unfinished
     }
 
     /// Counts the finished tickets behind an unfinished one.
-    pub(crate) fn count_unacknowledged(&self) -> usize {
+    pub(super) fn count_unacknowledged(&self) -> usize {
         self.unacknowledged
     }
 
     /// Returns whether `assign` needs the partition's committed offset, to go on with the tickets that it has.
-    pub(crate) fn has_progress_in(&mut self, place: Place<'_>) -> bool {
+    pub(super) fn has_progress_in(&mut self, place: Place<'_>) -> bool {
         let partition = self.partition_at(place);
         !partition.records.is_empty() || partition.due().is_some()
     }
 
     /// `committed` is the group's offset, if it has one that we know. If it has none, `start` can say where it begins.
-    pub(crate) fn assign(&mut self, place: Place<'_>, committed: Option<i64>, start: Option<i64>) {
+    pub(super) fn assign(&mut self, place: Place<'_>, committed: Option<i64>, start: Option<i64>) {
         let partition = self.partition_at(place);
         if partition.state == State::Lost || committed.is_none() || committed < partition.stored {
             partition.begin_era();
@@ -125,7 +125,7 @@ impl Offsets {
         }
     }
 
-    pub(crate) fn revoke(&mut self, place: Place<'_>) {
+    pub(super) fn revoke(&mut self, place: Place<'_>) {
         let partition = self.partition_at(place);
         if partition.state == State::Assigned {
             partition.state = State::Revoked;
@@ -135,7 +135,7 @@ impl Offsets {
     /// Kafka may have removed this member. The group may be empty now, and only then can an operator rewind it. That
     /// also concerns partitions that were revoked earlier. An assigned partition that is not in `places` stays assigned,
     /// because librdkafka also reports a loss if only one topic is missing or refused.
-    pub(crate) fn lose<'t>(&mut self, places: impl IntoIterator<Item = Place<'t>>) {
+    pub(super) fn lose<'t>(&mut self, places: impl IntoIterator<Item = Place<'t>>) {
         places.into_iter().for_each(|place| self.revoke(place));
         for partition in &mut self.partitions {
             if partition.state == State::Revoked {
@@ -145,7 +145,7 @@ impl Offsets {
     }
 
     /// The topic was deleted and created again, so no earlier offset means anything, also in a revoked partition.
-    pub(crate) fn begin_topic(&mut self, topic: &str) {
+    pub(super) fn begin_topic(&mut self, topic: &str) {
         for partition in self.partitions.iter_mut().filter(|it| it.place.0 == topic) {
             partition.begin_era();
             (partition.next_to_read, partition.is_rewinding) = (0, true);
@@ -153,7 +153,7 @@ impl Offsets {
     }
 
     /// The library has passed everything before `position`, and each of those records has got a ticket.
-    pub(crate) fn note_position(&mut self, place: Place<'_>, position: i64) {
+    pub(super) fn note_position(&mut self, place: Place<'_>, position: i64) {
         let partition = self.partition_at(place);
         if partition.state == State::Assigned
             && partition.records.is_empty()
@@ -164,7 +164,7 @@ impl Offsets {
         }
     }
 
-    pub(crate) fn read(&mut self, place: Place<'_>, offset: i64) -> Ticket {
+    pub(super) fn read(&mut self, place: Place<'_>, offset: i64) -> Ticket {
         let index = self.index_of(place);
         let partition = &mut self.partitions[index];
         if offset < partition.next_to_read {
@@ -185,7 +185,7 @@ impl Offsets {
         }
     }
 
-    pub(crate) fn finish(&mut self, tickets: impl IntoIterator<Item = Ticket>) {
+    pub(super) fn finish(&mut self, tickets: impl IntoIterator<Item = Ticket>) {
         for ticket in tickets {
             let partition = &mut self.partitions[ticket.partition];
             partition.records[ticket.number - partition.first_number].is_finished = true;
@@ -195,7 +195,7 @@ impl Offsets {
     }
 
     /// Passes each offset that is due to `store`, which returns whether Kafka's library has accepted it.
-    pub(crate) fn store_due(&mut self, mut store: impl FnMut(Place<'_>, i64) -> bool) {
+    pub(super) fn store_due(&mut self, mut store: impl FnMut(Place<'_>, i64) -> bool) {
         for partition in &mut self.partitions {
             let (topic, number) = &partition.place;
             if let Some(offset) = partition.due()
@@ -208,7 +208,7 @@ impl Offsets {
     }
 
     /// Returns the ticket's record as `topic-partition@offset`.
-    pub(crate) fn name_of(&self, ticket: &Ticket) -> String {
+    pub(super) fn name_of(&self, ticket: &Ticket) -> String {
         let partition = &self.partitions[ticket.partition];
         let (topic, number) = &partition.place;
         let offset = partition.records[ticket.number - partition.first_number].offset;
@@ -235,5 +235,7 @@ impl Offsets {
     }
 }
 
+#[cfg(test)]
+mod histories;
 #[cfg(test)]
 mod tests;

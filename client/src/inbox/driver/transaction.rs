@@ -3,7 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Row, Value, echo::Echo};
-use crate::error::{Error, HandlerError};
+use crate::inbox::error::{Error, HandlerError};
 
 /// A transaction that [`Key::process`](crate::inbox::Key::process) accepts: an `sqlx::PgTransaction`, a
 /// `tokio_postgres::Transaction`, or with the feature `deadpool` a `deadpool_postgres::Transaction`.

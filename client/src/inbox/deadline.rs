@@ -5,7 +5,7 @@ use std::{future::poll_fn, mem, pin::pin, time::Duration};
 use tokio::time::{self, Instant, error::Elapsed};
 use tracing::warn;
 
-use crate::error::Error;
+use super::error::Error;
 
 /// How long the server may take for one of the client's own statements, such as BEGIN, that never has to wait for a
 /// handler's locks (W28).

@@ -18,7 +18,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, de::Error as _};
 use serde_json::{Error, value::RawValue};
 
-use crate::{error::HandlerError, message::Message, verdict::Permanent};
+use crate::inbox::{error::HandlerError, message::Message, verdict::Permanent};
 
 /// A content type that begins like this means structured mode.
 const STRUCTURED: &str = "application/cloudevents";

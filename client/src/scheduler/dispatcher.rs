@@ -8,27 +8,24 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
-    task::{JoinSet, yield_now},
+    task::JoinSet,
     time::{self, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 use super::{
-    Consumer, Pool,
-    bounds::{Held, Progress},
     caution::{Caution, Running},
     concurrency::{most_tasks, share_size},
-    offsets::{Offsets, Ticket},
     queue::{Arrival, Key, Number, Queue, Size},
+    runner::Runner,
 };
 use crate::{
-    error::Error,
-    message::Message,
+    inbox::{error::Error, message::Message},
     processing::{
         bulk::{DEFAULT_LIST, MESSAGES_PER_TASK},
         job::Job,
         policy::Policy,
+        pool::Pool,
         telemetry::in_current_trace,
     },
 };
@@ -45,27 +42,34 @@ pub(crate) const PAUSE: Duration = Duration::from_secs(1);
 /// the CPUs, and would deadlock if they lock rows in no fixed order.
 const LIST_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(crate) struct Dispatcher<P: Pool> {
-    consumer: Consumer<P>,
-    /// Never lock `state` while you hold this lock.
-    offsets: Arc<Mutex<Offsets>>,
+/// Messages that the inbox now has.
+pub(crate) struct Finished<T> {
+    pub(crate) tickets: Vec<T>,
+    /// Whether the first of them is the last message that was added.
+    pub(crate) is_newest: bool,
+}
+
+/// Each message comes with a *ticket* of the type `T`, which the dispatcher only hands back.
+pub(crate) struct Dispatcher<P: Pool, T> {
+    runner: Runner<P>,
+    /// Tells the loop of finished messages. It is called while `state` is not locked.
+    report: Box<dyn Fn(Finished<T>) + Send + Sync>,
     /// After this, no further transaction starts.
     halt: CancellationToken,
     /// Logs that messages will be repeated after this error.
     warn: fn(&Policy, &Error),
-    state: Mutex<State>,
+    state: Mutex<State<T>>,
     /// Wakes [`run`](Self::run).
     changed: Notify,
-    /// Wakes [`wait_for_room`](Self::wait_for_room) and [`wait_until_empty`](Self::wait_until_empty).
+    /// Wakes [`wait_for_change`](Self::wait_for_change).
     may_have_room: Notify,
     /// Tasks wait for the workers one after the other. Each wait has a time limit, so waits that ran side by side could
     /// let the loop store faster than the workers drain.
     backpressure: tokio::sync::Mutex<()>,
 }
 
-struct State {
-    queue: Queue<Job<'static>, Ticket>,
-    progress: Progress,
+struct State<T> {
+    queue: Queue<Job<'static>, T>,
     caution: Caution,
     /// The running shares, each with the value of `takes` that it has got.
     running: BTreeMap<u64, Running>,
@@ -89,7 +93,7 @@ struct State {
     next_warning_at: Instant,
 }
 
-impl State {
+impl<T> State<T> {
     /// Gives the messages that are set aside one try a second, in turn. In an outage, any other message goes first.
     fn retry_one(&mut self) {
         let now = Instant::now();
@@ -102,22 +106,21 @@ impl State {
     }
 }
 
-impl<P: Pool> Dispatcher<P> {
+impl<P: Pool, T: Send + 'static> Dispatcher<P, T> {
     pub(crate) fn new(
-        consumer: &Consumer<P>,
-        offsets: &Arc<Mutex<Offsets>>,
+        runner: &Runner<P>,
         halt: &CancellationToken,
         warn: fn(&Policy, &Error),
+        report: impl Fn(Finished<T>) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
-            consumer: consumer.clone(),
-            offsets: Arc::clone(offsets),
+            runner: runner.clone(),
+            report: Box::new(report),
             halt: halt.clone(),
             warn,
             state: Mutex::new(State {
                 queue: Queue::new(),
-                progress: Progress::default(),
                 caution: Caution::default(),
                 running: BTreeMap::new(),
                 takes: 0,
@@ -138,34 +141,31 @@ impl<P: Pool> Dispatcher<P> {
         })
     }
 
-    pub(crate) fn add(&self, messages: &[Message<'_>], tickets: Vec<Ticket>) {
-        let jobs = messages.iter().map(|it| self.consumer.job(it).into_owned());
+    pub(crate) fn add(&self, messages: &[Message<'_>], tickets: Vec<T>) {
+        let jobs = messages.iter().map(|it| self.runner.job(it).into_owned());
         let arrivals = Vec::from_iter(jobs.zip(tickets).map(arrival_of));
         self.change(|state| arrivals.into_iter().for_each(|it| state.queue.add(it)));
     }
 
-    /// Waits until the loop may read on. Returns `false` if it may read only one record, at a bound.
-    pub(crate) async fn wait_for_room(&self) -> bool {
-        // The loop shares its task with `run`, and in a backlog it never waits for the broker.
-        yield_now().await;
-        let start = Instant::now();
-        while self.bound(&self.state.lock()).is_some() {
-            if self
-                .state
-                .lock()
-                .progress
-                .may_read_one(start, Instant::now())
-            {
-                return false;
-            }
-            self.may_have_room.notified().await;
-        }
-        true
+    /// Returns the number of the unfinished messages, and their size in bytes.
+    pub(crate) fn unfinished(&self) -> (usize, usize) {
+        let queue = &self.state.lock().queue;
+        (queue.count_unfinished(), queue.bytes())
+    }
+
+    /// Lets `look` see the ticket of the oldest unfinished message.
+    pub(crate) fn with_oldest<R>(&self, look: impl FnOnce(&T) -> R) -> Option<R> {
+        self.state.lock().queue.oldest_ticket().map(look)
+    }
+
+    /// Waits until messages may have finished, and at most for a [`TICK`].
+    pub(crate) async fn wait_for_change(&self) {
+        self.may_have_room.notified().await;
     }
 
     pub(crate) async fn wait_until_empty(&self) {
         while self.state.lock().queue.count_unfinished() > 0 {
-            self.may_have_room.notified().await;
+            self.wait_for_change().await;
         }
     }
 
@@ -179,7 +179,6 @@ impl<P: Pool> Dispatcher<P> {
         let mut tasks = JoinSet::new();
         while !(self.halt.is_cancelled() && self.state.lock().tasks == 0) {
             self.may_have_room.notify_one();
-            self.warn_if_stalled();
             while tasks.try_join_next().is_some() {}
             let wait = self.start_tasks(&mut tasks).min(TICK);
             let change = time::timeout(wait, self.changed.notified());
@@ -191,36 +190,8 @@ impl<P: Pool> Dispatcher<P> {
         }
     }
 
-    fn bound(&self, state: &State) -> Option<&'static str> {
-        let held = Held {
-            unfinished: state.queue.count_unfinished(),
-            bytes: state.queue.bytes(),
-            unacknowledged: self.offsets.lock().count_unacknowledged(),
-        };
-        held.bound()
-    }
-
-    fn warn_if_stalled(&self) {
-        let (policy, mut state) = (&self.consumer.policy, self.state.lock());
-        let bound = self.bound(&state);
-        if state
-            .progress
-            .is_newly_stalled(bound.is_some(), Instant::now(), policy.lease)
-        {
-            let oldest = state.queue.oldest_ticket();
-            let oldest_record = oldest.map(|it| self.offsets.lock().name_of(it));
-            drop(state);
-            warn!(
-                consumer = policy.name,
-                bound,
-                oldest_record,
-                "reading has stopped at a bound, and no message has finished for a lease"
-            );
-        }
-    }
-
     /// Changes the state, and lets [`run`](Self::run) look at it.
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn change<R>(&self, change: impl FnOnce(&mut State<T>) -> R) -> R {
         let result = change(&mut self.state.lock());
         self.changed.notify_one();
         result
@@ -231,7 +202,7 @@ impl<P: Pool> Dispatcher<P> {
         let mut state = self.state.lock();
         state.retry_one();
         let due = self.shares_due(&state);
-        let free = most_tasks(&self.consumer).saturating_sub(state.tasks);
+        let free = most_tasks(&self.runner).saturating_sub(state.tasks);
         let count = due.saturating_sub(state.coming).min(free);
         state.tasks += count;
         state.coming = due.min(state.coming + count);
@@ -244,18 +215,18 @@ impl<P: Pool> Dispatcher<P> {
 
         for _ in 0..count {
             let task = Arc::clone(self).run_task();
-            let task = self.consumer.shared.permits.mark_holder(task);
+            let task = self.runner.shared.permits.mark_holder(task);
             tasks.spawn(in_current_trace(task));
         }
         wait
     }
 
     /// Lists start one at a time. Each start wakes the dispatcher, which then looks at what is left.
-    fn shares_due(&self, state: &State) -> usize {
+    fn shares_due(&self, state: &State<T>) -> usize {
         let ready = state.queue.count_ready();
         if self.halt.is_cancelled() || !self.wait_for_share(state).is_zero() {
             0
-        } else if self.consumer.policy.is_bulk || state.is_failing {
+        } else if self.runner.policy.is_bulk || state.is_failing {
             ready.min(1)
         } else {
             ready.div_ceil(self.share_size(state).enough)
@@ -263,10 +234,10 @@ impl<P: Pool> Dispatcher<P> {
     }
 
     /// Returns how long the next share must wait. An outage thus costs one try a second, however many keys wait.
-    fn wait_for_share(&self, state: &State) -> Duration {
+    fn wait_for_share(&self, state: &State<T>) -> Duration {
         if state.is_failing {
             PAUSE.saturating_sub(state.taken_at.elapsed())
-        } else if self.consumer.policy.is_bulk && state.queue.count_taken() > 0 {
+        } else if self.runner.policy.is_bulk && state.queue.count_taken() > 0 {
             self.wait_for_list(state)
         } else {
             Duration::ZERO
@@ -274,8 +245,8 @@ impl<P: Pool> Dispatcher<P> {
     }
 
     /// Returns how long a list must wait before it starts beside the running ones.
-    fn wait_for_list(&self, state: &State) -> Duration {
-        let (queue, batch_size) = (&state.queue, self.consumer.policy.batch_size);
+    fn wait_for_list(&self, state: &State<T>) -> Duration {
+        let (queue, batch_size) = (&state.queue, self.runner.policy.batch_size);
         let (interval, messages) = match queue.can_fill(MESSAGES_PER_TASK.min(batch_size)) {
             true => (Duration::ZERO, queue.count_unfinished().min(batch_size)),
             false => (LIST_INTERVAL.saturating_sub(state.taken_at.elapsed()), 0),
@@ -288,25 +259,22 @@ impl<P: Pool> Dispatcher<P> {
     }
 
     /// Spreads the unfinished messages over the tasks. Lists are not made shorter than their default for that.
-    fn share_size(&self, state: &State) -> Size {
-        let consumer = &self.consumer;
-        let mut per_task = state
-            .queue
-            .count_unfinished()
-            .div_ceil(most_tasks(consumer));
+    fn share_size(&self, state: &State<T>) -> Size {
+        let runner = &self.runner;
+        let mut per_task = state.queue.count_unfinished().div_ceil(most_tasks(runner));
         let mut most = usize::MAX;
-        if consumer.policy.is_bulk {
+        if runner.policy.is_bulk {
             per_task = per_task.max(DEFAULT_LIST);
             // A list that outlasts the timeout runs twice. So lists start as long as those of `process_batch`, and grow
             // only as far as the handler's speed allows.
-            if consumer.policy.timeout.is_some() {
-                let shortest = consumer.policy.batch_size.div_ceil(most_tasks(consumer));
+            if runner.policy.timeout.is_some() {
+                let shortest = runner.policy.batch_size.div_ceil(most_tasks(runner));
                 most = state.fitting.max(shortest).max(MESSAGES_PER_TASK);
             }
         }
         Size {
-            enough: share_size(consumer, per_task),
-            most: share_size(consumer, most),
+            enough: share_size(runner, per_task),
+            most: share_size(runner, most),
         }
     }
 }
@@ -316,7 +284,7 @@ pub(crate) fn lacks_sequence(error: &Error) -> bool {
     error.of_inbox().and_then(Error::sqlstate) == Some("42704")
 }
 
-fn arrival_of((job, ticket): (Job<'static>, Ticket)) -> Arrival<Job<'static>, Ticket> {
+fn arrival_of<T>((job, ticket): (Job<'static>, T)) -> Arrival<Job<'static>, T> {
     let message = &job.message;
     let mut keys = Vec::from_iter(job.id().map(|it| Key::Id(it.to_owned())));
     keys.extend(job.context().map(|it| Key::Context(it.to_owned())));

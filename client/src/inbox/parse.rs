@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::{message::Message, verdict::Permanent};
+use super::{message::Message, verdict::Permanent};
 
 impl Message<'_> {
     /// Parses the payload as JSON. A tombstone counts as `null`.

@@ -10,24 +10,25 @@ use futures_util::FutureExt;
 use tokio::time::{self, Instant};
 use tracing::warn;
 
-use super::{Dispatcher, PAUSE, State, lacks_sequence};
+use super::{Dispatcher, Finished, PAUSE, State, lacks_sequence};
 use crate::{
-    consumer::{
-        Outcome, Pool,
-        caution::Running,
-        concurrency::{Interruption, connect_with_permit},
-        queue::Number,
-    },
-    error::Error,
+    inbox::error::Error,
     processing::{
         connection::Slot,
         failure::Failure,
         handler::text_of_panic,
         job::{Alone, Job},
         marks::Marks,
+        outcome::Outcome,
         permits::Caller,
+        pool::Pool,
         processor::next_length,
         telemetry::Observation,
+    },
+    scheduler::{
+        caution::Running,
+        concurrency::{Interruption, connect_with_permit},
+        queue::Number,
     },
 };
 
@@ -43,7 +44,7 @@ struct Share {
     began_alone: bool,
 }
 
-impl State {
+impl<T> State<T> {
     /// Gives back all but the first messages of a share.
     fn keep(&mut self, share: &mut Share, count: usize) {
         let count = count.min(share.jobs.len());
@@ -57,7 +58,7 @@ impl State {
     }
 }
 
-impl<P: Pool> Dispatcher<P> {
+impl<P: Pool, T: Send + 'static> Dispatcher<P, T> {
     pub(super) async fn run_task(self: Arc<Self>) {
         // The share outlives the work, so that no error or panic, such as one in a hook of the pool, can lose it.
         let mut share = Share::default();
@@ -86,10 +87,10 @@ impl<P: Pool> Dispatcher<P> {
     }
 
     async fn work(&self, share: &mut Share) -> Result<(), Interruption> {
-        let consumer = &self.consumer;
-        let caller = Caller::with_tasks(&consumer.shared.permits, &consumer.policy);
-        let connect = || consumer.connect();
-        let mut processor = consumer.processor(&connect);
+        let runner = &self.runner;
+        let caller = Caller::with_tasks(&runner.shared.permits, &runner.policy);
+        let connect = || runner.connect();
+        let mut processor = runner.processor(&connect);
         loop {
             // The connection comes before the share, so that a slow login or a full server holds up no message.
             let connecting = connect_with_permit(&caller, &mut processor.slot);
@@ -115,7 +116,7 @@ impl<P: Pool> Dispatcher<P> {
                 permit.note(None);
             }
             // Somebody may be waiting for the connection. Otherwise keeping it saves sqlx's two pings.
-            if !consumer.pool.has_idle() {
+            if !runner.pool.has_idle() {
                 processor.slot.release();
             }
             drop(permit);
@@ -141,13 +142,8 @@ impl<P: Pool> Dispatcher<P> {
             share.began_alone = state.running.is_empty();
             let running = Running::since(state.taken_at);
             state.running.insert(share.take, running);
-            let consumer = &self.consumer;
-            let length = next_length(
-                &consumer.policy,
-                &consumer.shared,
-                &consumer.size,
-                &share.jobs,
-            );
+            let runner = &self.runner;
+            let length = next_length(&runner.policy, &runner.shared, &runner.size, &share.jobs);
             state.keep(share, length);
             state.coming = state.coming.saturating_sub(1).min(self.shares_due(state));
             true
@@ -155,7 +151,7 @@ impl<P: Pool> Dispatcher<P> {
     }
 
     fn note_speed(&self, share: &Share, outcomes: &[Outcome], took: Duration) {
-        let policy = &self.consumer.policy;
+        let policy = &self.runner.policy;
         if !policy.is_bulk {
             return;
         }
@@ -175,7 +171,7 @@ impl<P: Pool> Dispatcher<P> {
     /// Returns whether a list has conflicted and goes back whole, because its parts would conflict with other lists
     /// again.
     fn note_conflict(&self, share: &mut Share) -> bool {
-        let (policy, first) = (&self.consumer.policy, share.jobs.first_mut());
+        let (policy, first) = (&self.runner.policy, share.jobs.first_mut());
         if !(policy.is_bulk && first.is_some_and(|it| mem::take(&mut it.has_conflicted))) {
             return false;
         }
@@ -205,27 +201,30 @@ impl<P: Pool> Dispatcher<P> {
     /// Finishes the first messages of the share. Returns whether the task has more to do.
     fn finish(&self, share: &mut Share, count: usize, goes_back_whole: bool) -> bool {
         share.jobs.drain(..count);
-        self.change(|state| {
-            if let Some(&first) = share.numbers[..count].first() {
-                let may_be_cured = state.is_failing || state.probe == Some(first);
-                while may_be_cured && state.queue.bring_back().is_some() {}
-                (state.is_failing, state.finished_at) = (false, Instant::now());
-                if !state.queue.is_newest(first) {
-                    state.progress.note(state.finished_at);
-                }
-            }
+        let mut state = self.state.lock();
+        let first = share.numbers[..count].first().copied();
+        let finished = first.map(|first| {
+            let may_be_cured = state.is_failing || state.probe == Some(first);
+            while may_be_cured && state.queue.bring_back().is_some() {}
+            (state.is_failing, state.finished_at) = (false, Instant::now());
             let numbers = share.numbers.drain(..count);
-            self.offsets
-                .lock()
-                .finish(numbers.filter_map(|it| state.queue.finish(it)));
-            if !goes_back_whole && share.jobs.iter().any(|it| it.marks.ends_part) {
-                return true;
+            Finished {
+                is_newest: state.queue.is_newest(first),
+                tickets: numbers.filter_map(|it| state.queue.finish(it)).collect(),
             }
+        });
+        let mut goes_on = !goes_back_whole && share.jobs.iter().any(|it| it.marks.ends_part);
+        if !goes_on {
             state.keep(share, 0);
-            let goes_on = self.shares_due(state) > 0;
+            goes_on = self.shares_due(&state) > 0;
             state.coming += usize::from(goes_on);
-            goes_on
-        })
+        }
+        drop(state);
+        if let Some(finished) = finished {
+            (self.report)(finished);
+        }
+        self.changed.notify_one();
+        goes_on
     }
 
     /// Lets busy workers catch up with the messages that were stored (W31). The task keeps their keys meanwhile, so the
@@ -240,7 +239,7 @@ impl<P: Pool> Dispatcher<P> {
             .iter()
             .filter(|&&it| it == Outcome::NotTaken)
             .count();
-        let (activities, policy) = (&self.consumer.activities, &self.consumer.policy);
+        let (activities, policy) = (&self.runner.activities, &self.runner.policy);
         let mut waiting = pin!(async {
             let _only_one = match not_taken {
                 0 => None,
@@ -286,7 +285,7 @@ impl<P: Pool> Dispatcher<P> {
             .queue
             .oldest_ready()
             .filter(|_| paused.is_some() && is_stuck);
-        let attempt = waiting.map(|it| Observation::start(&self.consumer.policy, &it.delivery()));
+        let attempt = waiting.map(|it| Observation::start(&self.runner.policy, &it.delivery()));
         drop(state);
         if let Some(attempt) = attempt {
             attempt.end(None, Some(&Failure::of(error)));
@@ -299,7 +298,7 @@ impl<P: Pool> Dispatcher<P> {
         if now >= state.next_warning_at {
             state.next_warning_at = now + PAUSE;
             drop(state);
-            (self.warn)(&self.consumer.policy, error);
+            (self.warn)(&self.runner.policy, error);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     Driver, Executor, Isolation, Nesting, Row, Value, require_test,
     transaction::{self, Statements, Work},
 };
-use crate::{
+use crate::inbox::{
     deadline::{DEADLINE, within},
     error::{Error, HandlerError},
 };
