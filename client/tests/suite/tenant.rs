@@ -95,3 +95,27 @@ async fn only_the_first_message_of_such_a_handler_needs_a_further_request() {
     }
     assert_eq!(database.count("app.audit WHERE who ^@ 'tenant'"), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn such_a_handler_keeps_its_writes_in_a_tests_transaction() {
+    let database = Inbox::new();
+    // The client's own savepoint has this name too.
+    let sql = format!("SAVEPOINT inbox_done; {}", tenant(&database));
+    let pool = database.pool(1);
+    let begin = "BEGIN; SELECT 1";
+    pool.get()
+        .await
+        .unwrap()
+        .batch_execute(begin)
+        .await
+        .unwrap();
+    let billing = inbox(pool.clone()).consumer("billing", run_payload, ());
+    let message = Message::new("placed", "1", sql.as_bytes());
+    let outcome = billing.test_pool(true).process(&message).await;
+    assert_eq!(outcome.unwrap(), Outcome::Processed);
+
+    let connection = pool.get().await.unwrap();
+    let invoices = connection.query("SELECT FROM app.invoice", &[]).await;
+    assert_eq!(invoices.unwrap().len(), 1);
+    assert_eq!(database.count("app.invoice"), 0);
+}
