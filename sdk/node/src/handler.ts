@@ -2,7 +2,7 @@ import { AsyncResource } from "node:async_hooks";
 import { types } from "node:util";
 import type { PoolClient } from "pg";
 import { wrongType } from "./errors.js";
-import { NeedsIsolation, type Isolation } from "./isolation.js";
+import { NeedsIsolation } from "./isolation.js";
 import { Loan } from "./loan.js";
 import { warn, warnOnce } from "./log.js";
 import { copyOf, type Job, type Message } from "./message.js";
@@ -28,8 +28,6 @@ export function checkHandler(handle: unknown): void {
 
 /** Runs the handler of one consumer, and knows for which messages it is still running. */
 export class Runner {
-  /** The level for which the last handler has asked, and at which the next transaction begins. */
-  lastIsolation: Isolation | undefined;
   readonly #handle: HandlerWithSignal<Message[]>;
   readonly #settings: Settings;
   readonly #running = new Set<string>();
@@ -66,7 +64,6 @@ export class Runner {
       // The handler may have replaced the error of its BEGIN, even with Permanent.
       throw loan.nesting.failure instanceof NeedsIsolation ? loan.nesting.failure : error;
     } finally {
-      this.lastIsolation = loan.nesting.usedIsolation;
       clearTimeout(timer);
       transaction.onAbort = undefined;
     }

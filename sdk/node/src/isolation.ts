@@ -1,8 +1,8 @@
 // Gives a handler the isolation level for which it asks in a nested transaction.
 //
 // A transaction's level cannot change after its first query, which is our take. If the handler asks for a stronger one,
-// it is therefore rolled back and repeated at that level. The next transaction begins at the level for which the last
-// handler has asked. Handlers that always ask are then repeated only once, and a rare one does not slow the others down.
+// it is therefore rolled back and repeated at that level, in a transaction of its own. No other handler may get that level:
+// one that takes a lock and then reads would miss what the lock's last holder has committed.
 
 /** From the weakest to the strongest. PostgreSQL runs READ UNCOMMITTED as READ COMMITTED. */
 export const ISOLATION_LEVELS = ["read committed", "repeatable read", "serializable"] as const;

@@ -16,8 +16,6 @@ export type OnWeakIsolation = (asked: string, running: string) => boolean;
 export class Nesting {
   /** Why the handler can no longer succeed. */
   failure: Error | undefined;
-  /** The transaction's isolation level, if the handler has asked for exactly that. */
-  usedIsolation: Isolation | undefined;
   readonly #client: PoolClient;
   readonly #onWeakIsolation: OnWeakIsolation;
   /**
@@ -78,7 +76,6 @@ export class Nesting {
     if (statements.length === 0) return;
     const results = await this.#client.query({ text: statements.join("; "), types: ownParsers });
     const running = [results].flat().at(-1)?.rows[0]?.transaction_isolation;
-    if (isolation === running) this.usedIsolation = running;
     if (isolation && isStronger(isolation, "read committed") && isStronger(isolation, running) && this.#onWeakIsolation(isolation, running)) {
       this.failure = new NeedsIsolation(isolation as Isolation);
       throw this.failure;

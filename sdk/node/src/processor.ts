@@ -212,7 +212,7 @@ export class Processor {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       debugFailure(this.#settings, (running ? [running] : jobs).map((it) => it.message), error);
-      if (running && raiseIsolation([running], error)) return [];
+      if (running) raiseIsolation([running], error);
       this.#size.afterFailedBatch(generation, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
       const reason = error === SLOW_HANDLER ? SLOW_HANDLER.message : kindOf(error);
       if (this.#size.keepsFailing) warnOnce(this.#settings, "batches keep failing, so most messages run one by one", `: ${reason}`);
@@ -278,7 +278,7 @@ export class Processor {
   }
 
   #isolationOf(jobs: Job[]): Isolation | undefined {
-    let level = this.#runner.lastIsolation ?? this.#settings.isolation;
+    let level = this.#settings.isolation;
     for (const { isolation } of jobs) if (isolation && isStronger(isolation, level)) level = isolation;
     return level;
   }

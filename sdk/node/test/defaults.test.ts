@@ -79,17 +79,22 @@ test("a handler is repeated at its level once, whatever it makes of the error, a
     await bookLevel(db);
   }, { maxAttempts: 1 });
   const outcomes = await consumer.processBatch(["asks 1", "asks 2", "plain 1", "plain 2"].map((id) => ({ id })));
-  assert.deepEqual([outcomes, started], [Array(4).fill("processed"), ["asks 1", "asks 1", "asks 2", "plain 1", "plain 2"]]);
-  assert.deepEqual(await ledger(), ["serializable", "serializable", "serializable", "read committed"]);
+  assert.deepEqual([outcomes, started], [Array(4).fill("processed"), ["asks 1", "asks 1", "asks 2", "asks 2", "plain 1", "plain 2"]]);
+  assert.deepEqual(await ledger(), ["serializable", "serializable", "read committed", "read committed"]);
 });
 
-test("a batch and a list are repeated whole at their handler's level", async (t) => {
+const askAndBookLevel = (db: pg.PoolClient): Promise<unknown> => db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ").then(() => bookLevel(db));
+
+test("the other messages of a batch do not get the level for which one has asked", async (t) => {
   t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
-  const handle = (db: pg.PoolClient): Promise<unknown> => db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ").then(() => bookLevel(db));
-  await billing(handle, { batchSize: 4 }).processBatch([1, 2, 3, 4].map((id) => ({ id })));
-  await billing(bulk(handle)).processBatch([5, 6].map((id) => ({ id })));
-  assert.deepEqual(await ledger(), Array(5).fill("repeatable read"));
-  assert.deepEqual(await column("SELECT count(DISTINCT xmin::text)::int FROM ledger"), [2]);
+  const consumer = billing((db, { id }) => (id === "2" ? askAndBookLevel(db) : bookLevel(db)), { batchSize: 4 });
+  await consumer.processBatch([1, 2, 3, 4].map((id) => ({ id })));
+  assert.deepEqual(await ledger(), ["read committed", "repeatable read", "read committed", "read committed"]);
+});
+
+test("a list is repeated whole at its handler's level", async () => {
+  await billing(bulk(askAndBookLevel)).processBatch([1, 2].map((id) => ({ id })));
+  assert.deepEqual(await ledger(), ["repeatable read"]);
 });
 
 test("what a handler enters in an AsyncLocalStorage does not reach the next one of its batch", async (t) => {
