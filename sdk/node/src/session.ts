@@ -15,7 +15,8 @@ const RECENT_MS = 1000;
 const sessions = new WeakMap<PoolClient, Session>();
 /** The pools in which one of our prepared statements has vanished without notice. */
 const unreliable = new WeakSet<Pool>();
-const { query: plainQuery } = Client.prototype;
+/** pg's own method. A wrapper may have replaced it before this module was loaded, and is then no part of the class's text. */
+const plainQuery = String(Client).includes(String(Client.prototype.query)) ? Client.prototype.query : undefined;
 
 /** The name depends only on the text, so all consumers of a pool, and two copies of the package, agree on it. */
 export const statementName = (text: string): string => `inbox_${createHash("sha256").update(text).digest("hex").slice(0, 32)}`;

@@ -4,7 +4,9 @@ import { createRequire } from "node:module";
 
 const requireInPackage = createRequire(createRequire(import.meta.url).resolve("sequential-inbox"));
 
-export const internal = (name: string): ReturnType<typeof requireInPackage> => requireInPackage(`./${name}.js`);
+export const pathOf = (name: string): string => requireInPackage.resolve(`./${name}.js`);
+
+export const internal = (name: string): ReturnType<typeof requireInPackage> => requireInPackage(pathOf(name));
 
 /** Returns a linear congruential generator of integers from 0 to `end - 1`. */
 export function seeded(seed: number): (end: number) => number {

@@ -1,10 +1,12 @@
 // Prepared statements, and the round trips of one message.
 
 import assert from "node:assert/strict";
+import { text } from "node:stream/consumers";
 import { test, type TestContext } from "node:test";
 import pg from "pg";
 import { Consumer } from "sequential-inbox";
-import { book, connectionString, drain, ledger } from "./support.js";
+import { pathOf } from "./internals.js";
+import { book, connectionString, drain, ledger, node } from "./support.js";
 
 function poolOfOne(t: TestContext): pg.Pool {
   const own = new pg.Pool({ connectionString, max: 1, idleTimeoutMillis: 0 });
@@ -56,4 +58,17 @@ test("a statement that vanishes without notice costs no attempt, and is not prep
   await processAll(consumer, "de");
   while ((await ledger()).length < 5) await drain(consumer);
   assert.equal(await prepared(own), 0);
+});
+
+test("BEGIN stays a query of its own if pg's method was wrapped before the package was loaded", async () => {
+  const canJoinBegin = (setUp: string): Promise<string> => text(node("-e", `
+    const pg = require("pg"), { query } = pg.Client.prototype;
+    ${setUp}
+    const client = Object.assign(new pg.Client(), { processID: 7, readyForQuery: true });
+    const session = require(${JSON.stringify(pathOf("session"))}).Session.of({}, client);
+    require("node:perf_hooks").performance.now = () => 0;
+    session.noteAnswer("7");
+    console.log(String(session.canJoinBegin));`).stdout);
+  const wrap = "pg.Client.prototype.query = function (...args) { return query.apply(this, args); };";
+  assert.deepEqual([await canJoinBegin(""), await canJoinBegin(wrap)], ["true\n", "false\n"]);
 });
