@@ -77,12 +77,32 @@ export class Polls {
     await this.#dispatcher?.waitForRoom(signal);
   }
 
+  /**
+   * Runs the records that the loop has stored at a third start, and that its workers have left at the stop. It ends at
+   * the halt, so it does something only with finishOnStop. It also ends when no message is due.
+   */
+  async finishStored(): Promise<void> {
+    await unlessAborted(this.#cancelled.signal, this.#runStored());
+  }
+
   /** For the shutdown timeout. It gives up the running messages, which use no attempt. */
   cancel(): void {
     this.#cancelled.abort();
     this.#messages.endWatch();
     this.#dispatcher?.cancel();
     if (this.#isProcessing) internalsOf(this.#consumer).cancelCalls();
+  }
+
+  /** One message at a time, because any of them may crash the process (W20). */
+  async #runStored(): Promise<void> {
+    const { stored } = this.#starts;
+    while (stored.size > 0 && !this.#loop.halt.aborted) {
+      const [message] = await this.#consumer.poll(1);
+      if (message === undefined || this.#loop.halt.aborted) return;
+      this.#isProcessing = true;
+      await this.#consumer.process(message).finally(() => (this.#isProcessing = false));
+      stored.delete(String(message.headers?.kafka_record));
+    }
   }
 
   /** If `identify` fails, the records before that one go ahead. The later ones wait, because their keys are unknown. */

@@ -36,6 +36,8 @@ export class Starts {
   readonly #storing = new Set<string>();
   /** Those of #storing that have had a new message in this poll. */
   readonly #ending = new Set<string>();
+  /** The `kafka_record` of each new message that the loop has stored instead of running it. */
+  readonly stored = new Set<string>();
 
   constructor(settings: Settings, group: string, countTwice: CountTwice) {
     this.#settings = settings;
@@ -69,6 +71,7 @@ export class Starts {
 
   noteNewMessage(record: KafkaRecord): void {
     this.#ending.add(partitionOf(record));
+    this.stored.add(placeOf(record));
   }
 
   endPoll(): void {

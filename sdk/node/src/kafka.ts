@@ -78,6 +78,7 @@ export async function consume(
 
   const working = consumer.work(settings.concurrency, stop.signal).catch(fail);
   await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail)]);
+  await polls.finishStored().catch(fail);
   halt.abort(); // a task may still be waiting for a permit
   clearTimeout(timer);
   unlisten();

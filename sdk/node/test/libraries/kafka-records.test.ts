@@ -70,6 +70,24 @@ for (const concurrency of [1, 4]) {
     assert.deepEqual([await ledger(), stored], [["m1", "m2", "m3", "m4"], ["m3"]]);
     assert.equal(logger.lines.filter((it) => it.includes("the third start at the record orders-0@0")).length, 1);
   });
+
+  test(`with finishOnStop, a job also finishes what its third start has stored, with a concurrency of ${concurrency}`, async (t) => {
+    const [broker, logger] = [await Broker.start(t), memoryLogger()];
+    for (const ids of ["a1 last1", "a2 last2", "a3 a4 b1 last3"]) {
+      broker.partitions[0].committed = -1; // each run replays the topic
+      broker.send(0, records(ids));
+      const service: Service = new Service(t, billing(book, { concurrency, logger }), broker.options, {
+        finishOnStop: true,
+        identify(message) {
+          if (message.id === ids.split(" ").at(-1)) void service.stop();
+          return message;
+        },
+      });
+      await service.ended;
+      assert.equal((await ledger()).length, broker.partitions[0].records.length);
+    }
+    assert.match(String(logger.lines), /the third start/);
+  });
 }
 
 test("a message has its record's timestamp, also on a retry", async (t) => {
