@@ -63,15 +63,10 @@ class Partition {
 }
 
 export class Offsets {
-  readonly #startsAtEnd: boolean;
   readonly #topics = new Map<string, Partition[]>();
   readonly #partitions: Partition[] = [];
   #unfinished = 0;
   #unacknowledged = 0;
-
-  constructor(startsAtEnd: boolean) {
-    this.#startsAtEnd = startsAtEnd;
-  }
 
   get unfinished(): number {
     return this.#unfinished;
@@ -156,7 +151,8 @@ export class Offsets {
     for (let ticket; (ticket = tickets[count])?.isFinished; count++) partition.reach(ticket, ticket.offset + 1n);
     tickets.splice(0, count);
     this.#unacknowledged -= count;
-    if (this.#startsAtEnd && tickets[0]) partition.reach(tickets[0], tickets[0].offset);
+    const [oldest] = tickets;
+    if (oldest && oldest.offset > partition.known) partition.reach(oldest, oldest.offset);
   }
 
   #partitionAt(place: Place): Partition {

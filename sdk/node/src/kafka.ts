@@ -55,7 +55,7 @@ export async function consume(
   // At the stop, the loop reads no more. At the halt, it also starts no further message.
   const stop = new AbortController();
   const halt = finishOnStop ? new AbortController() : stop;
-  const offsets = new Offsets(checked.fallbackMode === "latest");
+  const offsets = new Offsets();
   const errors: unknown[] = [];
   const fail = (error: unknown): void => {
     errors.push(error);

@@ -1,6 +1,7 @@
-// Plays random histories of a Kafka group against `Offsets`, with rebalances, rewinds and a truncated log (K2).
+// Plays histories of a Kafka group against `Offsets` (K2): random ones, and those that the packages share.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { internal, seeded } from "./internals.js";
 
@@ -42,7 +43,7 @@ class World {
 
   constructor(seed: number) {
     [this.#random, this.#isCalm, this.#startsAtEnd] = [seeded(seed), seed % 3 === 0, seed % 2 === 0];
-    this.#offsets = new Offsets(this.#startsAtEnd);
+    this.#offsets = new Offsets();
     for (const it of this.partitions) this.assign(it);
   }
 
@@ -164,11 +165,59 @@ test("no history loses a record, sets an offset back, or freezes it", () => {
   }
 });
 
-test("a rewind counts even if the member has not noticed its removal", () => {
-  const [offsets, place] = [new Offsets(false), { topic: "orders", partition: 0 }];
-  offsets.assign(place, 500n);
-  const ticket = offsets.read({ ...place, offset: 500n, leaderEpoch: 0 });
-  offsets.assign(place, 499n);
-  offsets.finish([ticket]);
-  assert.deepEqual(offsets.due(), []);
-});
+interface History {
+  name: string;
+  steps: string[];
+  not_in?: { node?: string };
+}
+
+/** tests/conformance/README.md explains the steps. */
+function play(steps: string[]): void {
+  const offsets = new Offsets();
+  const unfinished: { record: string; ticket: unknown }[] = [];
+  /** After a topic was created again, the reader opens a new stream, which assigns these partitions before their first record. */
+  let reopening = new Set<string>();
+  for (const [number, step] of steps.entries()) {
+    const [action, ...words] = step.split(" ");
+    const [name, value, , start] = words;
+    const place = { topic: "orders", partition: "ab".indexOf(name) };
+    switch (action) {
+      case "assign":
+        reopening.delete(name);
+        offsets.assign(place, BigInt(value === "none" ? (start ?? 0) : value));
+        if (start) offsets.noteMissing(place, BigInt(start));
+        break;
+      case "read":
+        if (reopening.delete(name)) offsets.assign(place, 0n);
+        unfinished.push({ record: name + value, ticket: offsets.read({ ...place, offset: BigInt(value), leaderEpoch: 0 }) });
+        break;
+      case "finish":
+        offsets.finish([unfinished.splice(unfinished.findIndex((it) => it.record === name + value), 1)[0].ticket]);
+        break;
+      case "revoke":
+        offsets.revoke((it: typeof place) => it.partition === place.partition);
+        break;
+      case "lose":
+        offsets.loseAll();
+        break;
+      case "idle":
+        offsets.notePosition(place, BigInt(value));
+        break;
+      case "recreate":
+        offsets.loseAll();
+        reopening = new Set("ab");
+        break;
+      case "commit": {
+        const due: { partition: number; offset: bigint }[] = offsets.due();
+        assert.deepEqual(due.map((it) => `${"ab"[it.partition]}=${it.offset}`).sort(), words, `step ${number}`);
+        for (const it of due) offsets.noteCommitted(it);
+        break;
+      }
+      default:
+        assert.fail(`unknown step: ${step}`);
+    }
+  }
+}
+
+const histories: History[] = JSON.parse(readFileSync("../../../../tests/conformance/offsets.json", "utf8"));
+for (const { name, steps } of histories.filter((it) => !it.not_in?.node)) test(name, () => play(steps));
