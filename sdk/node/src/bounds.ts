@@ -1,45 +1,57 @@
 // Stops the Kafka loop from reading while it holds too many records, and notices if it then stands still (K1).
 
-export interface Held {
-  readonly unfinished: number;
-  /** The size of the unfinished records. */
-  readonly bytes: number;
-  /** Finished records that wait behind an unfinished one. After a crash, Kafka delivers them all again. */
-  readonly unacknowledged: number;
-}
+import type { Dispatcher } from "./dispatcher.js";
+import type { Offsets, Ticket } from "./kafka-offsets.js";
+import { warn } from "./log.js";
+import type { Settings } from "./policy.js";
+import { onAbort } from "./signals.js";
+import { Bell, now } from "./time.js";
 
-/** Names the bound that the loop has reached, if any. Its last poll can exceed a bound. */
-export function boundOf({ unfinished, bytes, unacknowledged }: Held): string | undefined {
-  if (unfinished >= 5000) return "5,000 unfinished records";
-  if (bytes >= 64 * 2 ** 20) return "64 MiB of unfinished records";
-  return unacknowledged >= 100_000 ? "100,000 records that are finished but not acknowledged" : undefined;
-}
+export class Bounds {
+  readonly #dispatcher: Dispatcher<Ticket>;
+  readonly #offsets: Offsets;
+  readonly #settings: Settings;
+  readonly #changed = new Bell();
+  /** Since when the loop has been at a bound without finishing a message, and whether it has warned of that. */
+  #stall: { since: number; isReported: boolean } | undefined;
 
-/** Reports once that the loop has been at a bound for a lease, without finishing a message. */
-export class Stall {
-  readonly #leaseMs: number;
-  readonly #report: (bound: string) => void;
-  #since: number | undefined;
-  #isReported = false;
-
-  constructor(leaseMs: number, report: (bound: string) => void) {
-    this.#leaseMs = leaseMs;
-    this.#report = report;
+  constructor(dispatcher: Dispatcher<Ticket>, offsets: Offsets, settings: Settings) {
+    this.#dispatcher = dispatcher;
+    this.#offsets = offsets;
+    this.#settings = settings;
   }
 
+  /** Resolves when the loop may read on, or when the signal is aborted. */
+  async waitForRoom(signal: AbortSignal): Promise<void> {
+    const unlisten = onAbort(signal, () => this.#changed.ring());
+    for (let bound; (bound = this.#reached) && !signal.aborted; ) await this.#changed.wait(this.#checkStall(bound));
+    unlisten();
+  }
+
+  /** Is called when messages have finished. */
   noteProgress(): void {
-    this.#since = undefined;
+    this.#stall = undefined;
+    this.#changed.ring();
   }
 
-  /** Returns after how long the caller must check again. */
-  check(bound: string | undefined, time: number): number {
-    if (bound === undefined) this.#since = undefined;
-    else if (this.#since === undefined) [this.#since, this.#isReported] = [time, false];
-    if (bound === undefined || this.#isReported) return Infinity;
-    const left = (this.#since ?? time) + this.#leaseMs - time;
+  /** Names the bound that the loop has reached, if any. Its last poll can exceed a bound. */
+  get #reached(): string | undefined {
+    const { count, bytes } = this.#dispatcher.unfinished;
+    if (count >= 5000) return "5,000 unfinished records";
+    if (bytes >= 64 * 2 ** 20) return "64 MiB of unfinished records";
+    // These wait behind an unfinished record. After a crash, Kafka delivers them all again.
+    return this.#offsets.unacknowledged >= 100_000 ? "100,000 records that are finished but not acknowledged" : undefined;
+  }
+
+  /** Warns once if a stall has lasted for a lease. Returns after how long the caller must check again. */
+  #checkStall(bound: string): number {
+    const stall = (this.#stall ??= { since: now(), isReported: false });
+    if (stall.isReported) return Infinity;
+    const left = stall.since + this.#settings.leaseMs - now();
     if (left > 0) return left;
-    this.#isReported = true;
-    this.#report(bound);
+    stall.isReported = true;
+    const oldest = this.#dispatcher.unfinished.oldest?.headers?.kafka_record;
+    warn(this.#settings, `reading has stopped at the bound of ${bound}, and no message has finished for a lease: the oldest record is ${oldest}`);
     return Infinity;
   }
 }

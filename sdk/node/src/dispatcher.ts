@@ -8,14 +8,12 @@
 // parts of a failed list stay with their task, because a later share would mix them with other messages.
 
 import type { Pool } from "pg";
-import { boundOf, Stall } from "./bounds.js";
 import { MIN_MESSAGES_PER_TASK } from "./bulk.js";
 import { Caution, type Running } from "./caution.js";
 import { keysOf, maxTasks, shareSize } from "./concurrency.js";
 import { lacksSequence, sqlstateOf } from "./errors.js";
-import type { Offsets, Ticket } from "./kafka-offsets.js";
-import { warn, warnOnce } from "./log.js";
-import { jobOf, payloadBytes, type Delivery, type Job } from "./message.js";
+import { warnOnce } from "./log.js";
+import { jobOf, payloadBytes, type Delivery, type Job, type Message } from "./message.js";
 import { Caller } from "./permits.js";
 import { DEFAULT_LIST_SIZE, type Settings } from "./policy.js";
 import type { Outcome, Processor } from "./processor.js";
@@ -52,22 +50,29 @@ export interface Host {
   considerWorkers(outcomes: Outcome[]): Promise<void>;
 }
 
-export class Dispatcher {
+/** What the dispatcher needs from the broker's loop, which gives it a ticket with each message. */
+export interface Source<Ticket> {
+  /** After this, no further transaction starts. */
+  readonly halt: AbortSignal;
+  /** The inbox has the messages of these tickets. */
+  finish(tickets: Ticket[]): void;
+  /** Logs that messages will be repeated after this error, or ends the loop if no repeat can help. */
+  report(error: unknown): void;
+}
+
+export class Dispatcher<Ticket> {
   readonly #host: Host;
   readonly #settings: Settings;
   readonly #processor: Processor;
   readonly #maxTasks: number;
-  readonly #offsets: Offsets;
+  readonly #source: Source<Ticket>;
   readonly #halt: AbortSignal;
-  readonly #report: (error: unknown) => void;
   readonly #queue = new Queue<Job, Ticket>();
   /** Those that have jobs. */
   readonly #shares = new Set<Share>();
   readonly #caution = new Caution();
-  readonly #stall: Stall;
   /** Wakes run(). */
   readonly #changed = new Bell();
-  readonly #hasRoom = new Bell();
   #tasks = 0;
   /** How many tasks are in a transaction. */
   #transactions = 0;
@@ -91,29 +96,23 @@ export class Dispatcher {
   /** Resolves when all tasks that wait for the workers have done so. */
   #backpressure = Promise.resolve();
 
-  /**
-   * After `halt`, no further transaction starts. `report` logs that messages will be repeated after this error, or ends
-   * the loop if no repeat can help.
-   */
-  constructor(host: Host, offsets: Offsets, halt: AbortSignal, report: (error: unknown) => void) {
+  constructor(host: Host, source: Source<Ticket>) {
     this.#host = host;
     this.#settings = host.settings;
     this.#processor = host.newProcessor();
     this.#maxTasks = maxTasks(this.#newCaller(), host.settings);
-    this.#offsets = offsets;
-    this.#halt = halt;
-    this.#report = report;
-    this.#stall = new Stall(host.settings.leaseMs, (bound) => this.#warnOfStall(bound));
+    this.#source = source;
+    this.#halt = source.halt;
+  }
+
+  /** The number and the size of the unfinished messages, and the oldest of them. */
+  get unfinished(): { count: number; bytes: number; oldest: Message | undefined } {
+    return { count: this.#queue.unfinishedCount, bytes: this.#queue.bytes, oldest: this.#queue.oldest?.message };
   }
 
   add(messages: Delivery[], tickets: Ticket[]): void {
     this.#queue.add(messages.map((it, index) => arrivalOf(jobOf(it, false), tickets[index]!)));
     this.#changed.ring();
-  }
-
-  /** Resolves when the loop may read on, or when the signal is aborted. */
-  async waitForRoom(signal: AbortSignal): Promise<void> {
-    if (this.#bound && !signal.aborted) await this.#hasRoom.wait(Infinity).finally(onAbort(signal, () => this.#hasRoom.ring()));
   }
 
   /**
@@ -122,11 +121,7 @@ export class Dispatcher {
    */
   async run(): Promise<void> {
     const unlisten = onAbort(this.#halt, () => this.#changed.ring());
-    while (!this.#isOver) {
-      const bound = this.#bound;
-      if (!bound) this.#hasRoom.ring();
-      await this.#changed.wait(Math.min(this.#stall.check(bound, now()), this.#retryOne(), this.#startTasks()));
-    }
+    while (!this.#isOver) await this.#changed.wait(Math.min(this.#retryOne(), this.#startTasks()));
     unlisten();
   }
 
@@ -144,10 +139,6 @@ export class Dispatcher {
   get #isOver(): boolean {
     if (this.#halt.aborted) return this.#queue.takenCount === 0 || this.#processor.isCancelled;
     return this.#hasEnded && this.#queue.unfinishedCount === 0;
-  }
-
-  get #bound(): string | undefined {
-    return boundOf({ unfinished: this.#queue.unfinishedCount, bytes: this.#queue.bytes, unacknowledged: this.#offsets.unacknowledged });
   }
 
   /**
@@ -287,11 +278,10 @@ export class Dispatcher {
 
   #finish(jobs: Job[]): void {
     if (jobs.length === 0) return;
-    this.#offsets.finish(jobs.map((it) => this.#queue.finish(it)));
+    this.#source.finish(jobs.map((it) => this.#queue.finish(it)));
     const mayBeCured = this.#isFailing || jobs[0] === this.#probe;
     while (mayBeCured && this.#queue.asideCount > 0) this.#queue.bringBack();
     [this.#isFailing, this.#finishedAt] = [false, now()];
-    this.#stall.noteProgress();
   }
 
   /** Gives back the rest of the share, unless that is the parts of a failed list. Returns whether the task has more to do. */
@@ -329,7 +319,7 @@ export class Dispatcher {
       const isNews = this.#queue.setAside(job);
       this.#isFailing ||= isNews && !sqlstateOf(error)?.startsWith("22");
     }
-    if (lacksSequence(error)) this.#report(error);
+    if (lacksSequence(error)) this.#source.report(error);
     else this.#warnOnceASecond(error);
   }
 
@@ -346,15 +336,10 @@ export class Dispatcher {
     this.#warnOnceASecond(error);
   }
 
-  #warnOfStall(bound: string): void {
-    const oldest = this.#queue.oldest?.message.headers?.kafka_record;
-    warn(this.#settings, `reading has stopped at the bound of ${bound}, and no message has finished for a lease: the oldest record is ${oldest}`);
-  }
-
   #warnOnceASecond(error: unknown): void {
     if (now() < this.#warnedAt + REPEAT_MS) return;
     this.#warnedAt = now();
-    this.#report(error);
+    this.#source.report(error);
   }
 
   #newCaller(): Caller {
@@ -362,7 +347,7 @@ export class Dispatcher {
   }
 }
 
-function arrivalOf(job: Job, ticket: Ticket): Arrival<Job, Ticket> {
+function arrivalOf<Ticket>(job: Job, ticket: Ticket): Arrival<Job, Ticket> {
   const { message, args } = job;
   const bytes = payloadBytes(message) + (message.messageKey?.length ?? 0) + String(args.headers).length;
   return { message: job, ticket, keys: keysOf(job), bytes };

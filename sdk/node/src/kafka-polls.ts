@@ -3,6 +3,7 @@
 // With `concurrency`, a Dispatcher runs them while the loop reads on. Otherwise each poll goes to processBatch(), and
 // is repeated until the inbox has all its messages.
 
+import { Bounds } from "./bounds.js";
 import { internalsOf, type Consumer } from "./consumer.js";
 import { decisionOf, Postpone } from "./decisions.js";
 import { Dispatcher, REPEAT_MS } from "./dispatcher.js";
@@ -34,7 +35,8 @@ export class Polls {
   readonly #loop: Loop;
   readonly #messages: Messages;
   readonly #starts: Starts;
-  readonly #dispatcher: Dispatcher | undefined;
+  readonly #dispatcher: Dispatcher<Ticket> | undefined;
+  readonly #bounds: Bounds | undefined;
   readonly #cancelled = new AbortController();
   #isProcessing = false;
 
@@ -50,7 +52,8 @@ export class Polls {
     // Without concurrency, and at SERIALIZABLE, users rely on the order between keys too. An override of processBatch(),
     // as one that sets a tenant, must see every message.
     const readsOn = settings.concurrency > 1 && settings.isolation !== "serializable" && !overridesProcessBatch;
-    this.#dispatcher = readsOn ? new Dispatcher(internals, offsets, loop.halt, this.#report) : undefined;
+    this.#dispatcher = readsOn ? new Dispatcher(internals, { halt: loop.halt, finish: this.#finish, report: this.#report }) : undefined;
+    this.#bounds = this.#dispatcher && new Bounds(this.#dispatcher, offsets, settings);
   }
 
   /** Runs the dispatcher, if there is one. Resolves after the halt or end(), when its running transactions have ended. */
@@ -74,7 +77,7 @@ export class Polls {
 
   /** Resolves when the loop may read on, or when the signal is aborted. */
   async waitForRoom(signal: AbortSignal): Promise<void> {
-    await this.#dispatcher?.waitForRoom(signal);
+    await this.#bounds?.waitForRoom(signal);
   }
 
   /**
@@ -184,7 +187,7 @@ export class Polls {
   async #processBatch(messages: Delivery[], tickets: Ticket[]): Promise<void> {
     this.#isProcessing = true;
     await this.#consumer.processBatch(messages).finally(() => (this.#isProcessing = false));
-    this.offsets.finish(tickets);
+    this.#finish(tickets);
   }
 
   async #store({ record, ticket }: Fetched, message: Delivery): Promise<void> {
@@ -194,8 +197,13 @@ export class Polls {
       noteRecord(error, message.headers);
       throw error;
     }
-    this.offsets.finish([ticket]);
+    this.#finish([ticket]);
   }
+
+  readonly #finish = (tickets: Ticket[]): void => {
+    this.offsets.finish(tickets);
+    this.#bounds?.noteProgress();
+  };
 
   /** The log leaves out the error's text, which can quote the payload. */
   readonly #report = (error: unknown): void => {
