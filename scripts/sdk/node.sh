@@ -14,7 +14,7 @@ caller=$PWD
 work=$target/sdk/node
 programs=$EXAMPLES_BUILD/typescript
 tarball=sequential-inbox-$(project_version).tgz
-sources=(sdk/node/{README.md,assets.mjs,package.json,tsconfig.json,src/*.ts} client/inbox.sql LICENSE-{APACHE,MIT})
+sources=(sdk/node/{README.md,assets.mjs,package.json,tsconfig.json,src/{,*/}*.ts} client/inbox.sql LICENSE-{APACHE,MIT})
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error
 
 # The compiler checks the types of all that it builds.

@@ -1,25 +1,26 @@
 import type { Pool } from "pg";
-import { Backpressure } from "./backpressure.js";
-import { BatchSize, MIN_BATCH } from "./batch-size.js";
-import { listHandlerOf } from "./bulk.js";
-import { processAll } from "./concurrency.js";
-import type { Host } from "./dispatcher.js";
-import { mayBeInvalid, wrongType } from "./errors.js";
-import { checkHandler, Runner, type HandlerWithSignal } from "./handler.js";
-import { Inbox } from "./inbox.js";
-import { ListLength } from "./list-length.js";
-import { logLostConnections, warnOfTestPool } from "./log.js";
-import { jobOf, type Delivery, type Job, type Message } from "./message.js";
-import { reserveName } from "./names.js";
-import { originalOf } from "./orms.js";
-import { Caller, limitPool } from "./permits.js";
-import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./policy.js";
-import { Processor, type Outcome } from "./processor.js";
-import { listenForSignals } from "./signals.js";
-import { outsideOfTraces } from "./telemetry.js";
-import type { Database, Modes } from "./transaction.js";
-import type { Within } from "./within.js";
-import { Workers } from "./workers.js";
+import { mayBeInvalid, wrongType } from "./inbox/errors.js";
+import { Inbox } from "./inbox/inbox.js";
+import { logLostConnections, warnOfTestPool } from "./inbox/log.js";
+import type { Delivery, Message } from "./inbox/message.js";
+import type { Database, Modes } from "./inbox/transaction.js";
+import type { Within } from "./inbox/within.js";
+import { BatchSize, MIN_BATCH } from "./processing/batch-size.js";
+import { listHandlerOf } from "./processing/bulk.js";
+import { checkHandler, Runner, type HandlerWithSignal } from "./processing/handler.js";
+import { jobOf, type Job } from "./processing/job.js";
+import { ListLength } from "./processing/list-length.js";
+import { originalOf } from "./processing/orms.js";
+import { Caller, limitPool } from "./processing/permits.js";
+import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./processing/policy.js";
+import { Processor, type Outcome } from "./processing/processor.js";
+import { listenForSignals } from "./processing/signals.js";
+import { outsideOfTraces } from "./processing/telemetry.js";
+import { processAll } from "./scheduler/concurrency.js";
+import type { Host } from "./scheduler/dispatcher.js";
+import { Backpressure } from "./workers/backpressure.js";
+import { reserveName } from "./workers/names.js";
+import { Workers } from "./workers/workers.js";
 
 /**
  * The workers' batch size starts just below the smallest batch, and reaches it after ten fast handlers. Slow handlers

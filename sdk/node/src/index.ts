@@ -4,12 +4,12 @@
 // Comments cite rules such as W42. All clients follow these, and the repository lists them in
 // tests/conformance/clients.md.
 
-export { bulk } from "./bulk.js";
+export { bulk } from "./processing/bulk.js";
 export { Consumer } from "./consumer.js";
-export { Permanent, Postpone } from "./decisions.js";
-export type { Handler } from "./handler.js";
-export { install } from "./install.js";
-export type { Delivery, Message } from "./message.js";
-export { withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm } from "./orms.js";
-export type { Outcome } from "./processor.js";
-export { stopOnSignal } from "./signals.js";
+export { Permanent, Postpone } from "./inbox/decisions.js";
+export type { Handler } from "./processing/handler.js";
+export { install } from "./inbox/install.js";
+export type { Delivery, Message } from "./inbox/message.js";
+export { withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm } from "./processing/orms.js";
+export type { Outcome } from "./processing/processor.js";
+export { stopOnSignal } from "./processing/signals.js";

@@ -1,16 +1,16 @@
 // The entry point sequential-inbox/kafka. The main one must not import these files, because their library is optional.
 
 import { Consumer, internalsOf } from "./consumer.js";
-import { wrongType } from "./errors.js";
-import { loadLibrary } from "./kafka-library.js";
-import type { Identify } from "./kafka-messages.js";
-import { Offsets } from "./kafka-offsets.js";
-import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka-options.js";
-import { Polls } from "./kafka-polls.js";
-import { Reader } from "./kafka-reader.js";
-import { inform, warn } from "./log.js";
-import { listenForSignals, onAbort } from "./signals.js";
-import { after, clearTimeout } from "./time.js";
+import { wrongType } from "./inbox/errors.js";
+import { inform, warn } from "./inbox/log.js";
+import { after, clearTimeout } from "./inbox/time.js";
+import { loadLibrary } from "./kafka/library.js";
+import { Offsets } from "./kafka/offsets.js";
+import { Polls } from "./kafka/polls.js";
+import { Reader } from "./kafka/reader.js";
+import type { Identify } from "./kafka/records.js";
+import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka/settings.js";
+import { listenForSignals, onAbort } from "./processing/signals.js";
 
 export type { Identify, KafkaOptions };
 

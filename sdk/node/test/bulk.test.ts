@@ -104,7 +104,7 @@ test("if every message fails, hints at most double the transactions and the mess
 });
 
 test("the length of lists follows the runs between failures", () => {
-  const lengths = new (internal("list-length").ListLength)(500);
+  const lengths = new (internal("processing/list-length").ListLength)(500);
   const after = (finished: number, hasFailed: boolean): number => {
     lengths.afterFinished(finished);
     if (hasFailed) lengths.afterFailure();

@@ -14,14 +14,14 @@ import { internal } from "./internals.js";
 import { billing, book, column, ledger, memoryLogger, node, pool, until } from "./support.js";
 
 const [{ Polls }, { Offsets }, { pollSize }, { assignerFor }, { Topics }] =
-  ["kafka-polls", "kafka-offsets", "kafka-options", "kafka-assigner", "kafka-topics"].map(internal);
+  ["kafka/polls", "kafka/offsets", "kafka/settings", "kafka/assigner", "kafka/topics"].map(internal);
 
 const options: KafkaOptions = { clientId: "shop", groupId: "shop", bootstrapBrokers: ["broker.invalid"] };
 const running = new AbortController().signal;
 
 /** `deliver` returns whether all records were acknowledged. */
 function pollsOf(consumer: Consumer, identify?: Identify): { deliver(records: object[], stop: AbortSignal): Promise<boolean>; cancel(): void } {
-  const offsets = new Offsets(false);
+  const offsets = new Offsets();
   const polls = new Polls(consumer, identify, offsets, { group: "shop", halt: running, fail: assert.ifError });
   return {
     async deliver(records, stop) {

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { internal, seeded } from "./internals.js";
 
-const { Offsets } = internal("kafka-offsets");
+const { Offsets } = internal("kafka/offsets");
 
 interface Sent {
   readonly offset: number;

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { internal, seeded } from "./internals.js";
 
-const { Queue } = internal("queue");
+const { Queue } = internal("scheduler/queue");
 
 const TASKS = 4;
 

@@ -65,7 +65,7 @@ test("BEGIN stays a query of its own if pg's method was wrapped before the packa
     const pg = require("pg"), { query } = pg.Client.prototype;
     ${setUp}
     const client = Object.assign(new pg.Client(), { processID: 7, readyForQuery: true });
-    const session = require(${JSON.stringify(pathOf("session"))}).Session.of({}, client);
+    const session = require(${JSON.stringify(pathOf("inbox/session"))}).Session.of({}, client);
     require("node:perf_hooks").performance.now = () => 0;
     session.noteAnswer("7");
     console.log(String(session.canJoinBegin));`).stdout);

@@ -1,13 +1,11 @@
 // When a bulk consumer's workers pause (W44). The conformance suite counts their transactions.
 
 import assert from "node:assert/strict";
-import { createRequire } from "node:module";
 import { test } from "node:test";
-import type * as Module from "./node_modules/sequential-inbox/dist/trickle.js";
+import { internal } from "./internals.js";
+import type * as Module from "./node_modules/sequential-inbox/dist/workers/trickle.js";
 
-// The package does not export it.
-const require = createRequire(import.meta.url);
-const { Trickle }: typeof Module = require(require.resolve("sequential-inbox").replace(/index\.js$/, "trickle.js"));
+const { Trickle }: typeof Module = internal("workers/trickle");
 
 const HOUR_MS = 3_600_000;
 

@@ -86,13 +86,13 @@ test("no list starts beside the parts of one that has conflicted, although they 
 });
 
 test("only one list runs in parts, unless that hangs", () => {
-  const [caution, loser] = [new (internal("caution").Caution)(), { activeAt: 30, hasConflicted: true }];
+  const [caution, loser] = [new (internal("scheduler/caution").Caution)(), { activeAt: 30, hasConflicted: true }];
   caution.begin(10);
   assert.deepEqual([9, 29, 31].map((takenAt) => caution.mustGiveWay(takenAt, [loser])), [false, true, false]);
 });
 
 test("parts that time out do not hold back other lists", () => {
-  const [caution, waiting] = [new (internal("caution").Caution)(), { activeAt: 10_000, hasConflicted: false, usefulMs: 0 }];
+  const [caution, waiting] = [new (internal("scheduler/caution").Caution)(), { activeAt: 10_000, hasConflicted: false, usefulMs: 0 }];
   caution.noteTransaction(waiting, 20_000, false, 30_000);
   caution.noteTransaction(waiting, 1000, true, 31_000);
   assert.equal(caution.nextListAt([waiting], 0), 15_000);

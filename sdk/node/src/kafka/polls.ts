@@ -1,0 +1,219 @@
+// Passes the records of each poll to the inbox, and finishes their tickets when the inbox has them (K1).
+//
+// With `concurrency`, a Dispatcher runs them while the loop reads on. Otherwise each poll goes to processBatch(), and
+// is repeated until the inbox has all its messages.
+
+import { internalsOf, type Consumer } from "../consumer.js";
+import { decisionOf, Postpone } from "../inbox/decisions.js";
+import { kindOf, lacksSequence, notedRecord, noteRecord } from "../inbox/errors.js";
+import { warn } from "../inbox/log.js";
+import type { Delivery } from "../inbox/message.js";
+import type { Settings } from "../processing/policy.js";
+import { MIN_DELAY_MS } from "../processing/processor.js";
+import { pause, unlessAborted } from "../processing/signals.js";
+import { Dispatcher, REPEAT_MS } from "../scheduler/dispatcher.js";
+import { adviceFor, missingSequence } from "./advice.js";
+import { Bounds } from "./bounds.js";
+import type { Fetched } from "./buffer.js";
+import type { Offsets, Ticket } from "./offsets.js";
+import { Messages, placeOf, type Identify } from "./records.js";
+import { Starts } from "./starts.js";
+
+/** What the polls need from their call of consume(). */
+export interface Loop {
+  readonly group: string;
+  /** After this, no further message starts. */
+  readonly halt: AbortSignal;
+  /** Ends the loop with an error. */
+  fail(error: Error): void;
+}
+
+export class Polls {
+  readonly offsets: Offsets;
+  readonly #consumer: Consumer;
+  readonly #settings: Settings;
+  readonly #loop: Loop;
+  readonly #messages: Messages;
+  readonly #starts: Starts;
+  readonly #dispatcher: Dispatcher<Ticket> | undefined;
+  readonly #bounds: Bounds | undefined;
+  readonly #cancelled = new AbortController();
+  #isProcessing = false;
+
+  constructor(consumer: Consumer, identify: Identify | undefined, offsets: Offsets, loop: Loop) {
+    const internals = internalsOf(consumer);
+    const { settings, stalled, overridesProcessBatch } = internals;
+    this.offsets = offsets;
+    this.#consumer = consumer;
+    this.#settings = settings;
+    this.#messages = new Messages(identify, settings, stalled);
+    this.#loop = loop;
+    this.#starts = new Starts(settings, loop.group, internals.countTwice);
+    // Without concurrency, and at SERIALIZABLE, users rely on the order between keys too. An override of processBatch(),
+    // as one that sets a tenant, must see every message.
+    const readsOn = settings.concurrency > 1 && settings.isolation !== "serializable" && !overridesProcessBatch;
+    this.#dispatcher = readsOn ? new Dispatcher(internals, { halt: loop.halt, finish: this.#finish, report: this.#report }) : undefined;
+    this.#bounds = this.#dispatcher && new Bounds(this.#dispatcher, offsets, settings);
+  }
+
+  /** Runs the dispatcher, if there is one. Resolves after the halt or end(), when its running transactions have ended. */
+  async run(): Promise<void> {
+    await this.#dispatcher?.run();
+  }
+
+  /** Says that no further poll will come, and waits for the result of run(). */
+  async end(running: Promise<void>): Promise<void> {
+    this.#dispatcher?.end();
+    await running;
+  }
+
+  /**
+   * Once `giveUp` is aborted, nothing is repeated. Returns the records that were then not passed on, behind which the
+   * caller must not go on.
+   */
+  async deliver(poll: Fetched[], giveUp: AbortSignal): Promise<Fetched[]> {
+    return (await unlessAborted(this.#cancelled.signal, this.#deliver(poll, giveUp))) ?? [];
+  }
+
+  /** Resolves when the loop may read on, or when the signal is aborted. */
+  async waitForRoom(signal: AbortSignal): Promise<void> {
+    await this.#bounds?.waitForRoom(signal);
+  }
+
+  /**
+   * Runs the records that the loop has stored at a third start, and that its workers have left at the stop. It ends at
+   * the halt, so it does something only with finishOnStop. It also ends when no message is due.
+   */
+  async finishStored(): Promise<void> {
+    await unlessAborted(this.#cancelled.signal, this.#runStored());
+  }
+
+  /** For the shutdown timeout. It gives up the running messages, which use no attempt. */
+  cancel(): void {
+    this.#cancelled.abort();
+    this.#messages.endWatch();
+    this.#dispatcher?.cancel();
+    if (this.#isProcessing) internalsOf(this.#consumer).cancelCalls();
+  }
+
+  /** One message at a time, because any of them may crash the process (W20). */
+  async #runStored(): Promise<void> {
+    const { stored } = this.#starts;
+    while (stored.size > 0 && !this.#loop.halt.aborted) {
+      const [message] = await this.#consumer.poll(1);
+      if (message === undefined || this.#loop.halt.aborted) return;
+      this.#isProcessing = true;
+      await this.#consumer.process(message).finally(() => (this.#isProcessing = false));
+      stored.delete(String(message.headers?.kafka_record));
+    }
+  }
+
+  /** If `identify` fails, the records before that one go ahead. The later ones wait, because their keys are unknown. */
+  async #deliver(poll: Fetched[], giveUp: AbortSignal): Promise<Fetched[]> {
+    // Without a dispatcher, a poll that has begun still gets its first try.
+    const endIdentifying = this.#dispatcher ? giveUp : this.#cancelled.signal;
+    for (let rest = poll; ; ) {
+      const { messages, delayMs } = await this.#identifyFirst(rest, endIdentifying);
+      if (endIdentifying.aborted) return rest;
+      const identified = rest.slice(0, messages.length);
+      await this.#starts.count(identified.map((it) => it.record), giveUp);
+      const passed = await this.#passAll(identified, messages, giveUp);
+      rest = rest.slice(passed);
+      if (passed < messages.length) return rest;
+      if (delayMs !== undefined) await pause(delayMs, giveUp);
+      if (rest.length === 0) this.#starts.endPoll();
+      if (rest.length === 0 || giveUp.aborted) return rest;
+    }
+  }
+
+  /**
+   * Passes the records on in their order, and stores those of a partition that may be crashing the process. Returns how
+   * many it has passed on before it gave up.
+   */
+  async #passAll(records: Fetched[], messages: Delivery[], giveUp: AbortSignal): Promise<number> {
+    let passed = 0;
+    while (passed < records.length && !this.#cancelled.signal.aborted) {
+      const rest = records.slice(passed);
+      const stored = rest.findIndex((it) => this.#starts.mustStore(it.record));
+      const count = stored < 0 ? rest.length : Math.max(stored, 1);
+      const hasPassed = stored === 0
+        ? await this.#repeat(() => this.#store(rest[0]!, messages[passed]!), giveUp)
+        : await this.#pass(messages.slice(passed, passed + count), rest.slice(0, count).map((it) => it.ticket), giveUp);
+      if (!hasPassed) break;
+      passed += count;
+    }
+    return passed;
+  }
+
+  /** Returns the messages up to the first record for which `identify` fails, and the delay before its next try. */
+  async #identifyFirst(records: Fetched[], giveUp: AbortSignal): Promise<{ messages: Delivery[]; delayMs?: number }> {
+    const messages: Delivery[] = [];
+    for (const { record } of records) {
+      if (giveUp.aborted) break;
+      try {
+        messages.push(await this.#messages.of(record));
+      } catch (error) {
+        const frames = this.#messages.newFrames(error);
+        warn(this.#settings, `identify for the record ${placeOf(record)} will be repeated after ${kindOf(error)}${frames}`);
+        return { messages, delayMs: delayAfter(error) };
+      }
+    }
+    return { messages };
+  }
+
+  /** Returns false if it has given up. */
+  async #pass(messages: Delivery[], tickets: Ticket[], giveUp: AbortSignal): Promise<boolean> {
+    if (this.#dispatcher) {
+      this.#dispatcher.add(messages, tickets);
+      return true;
+    }
+    return this.#repeat(() => this.#processBatch(messages, tickets), giveUp);
+  }
+
+  /** Returns false if it has given up. */
+  async #repeat(work: () => Promise<void>, giveUp: AbortSignal): Promise<boolean> {
+    do {
+      try {
+        await work();
+        return true;
+      } catch (error) {
+        this.#report(error);
+        await pause(delayAfter(error), giveUp);
+      }
+    } while (!giveUp.aborted && !this.#cancelled.signal.aborted);
+    return false;
+  }
+
+  async #processBatch(messages: Delivery[], tickets: Ticket[]): Promise<void> {
+    this.#isProcessing = true;
+    await this.#consumer.processBatch(messages).finally(() => (this.#isProcessing = false));
+    this.#finish(tickets);
+  }
+
+  async #store({ record, ticket }: Fetched, message: Delivery): Promise<void> {
+    try {
+      if (await internalsOf(this.#consumer).store(message)) this.#starts.noteNewMessage(record);
+    } catch (error) {
+      noteRecord(error, message.headers);
+      throw error;
+    }
+    this.#finish([ticket]);
+  }
+
+  readonly #finish = (tickets: Ticket[]): void => {
+    this.offsets.finish(tickets);
+    this.#bounds?.noteProgress();
+  };
+
+  /** The log leaves out the error's text, which can quote the payload. */
+  readonly #report = (error: unknown): void => {
+    if (lacksSequence(error)) return this.#loop.fail(missingSequence(this.#settings.name, error));
+    const record = notedRecord(error) ? ` (at the record ${notedRecord(error)})` : "";
+    warn(this.#settings, `the records will be repeated after ${kindOf(error)}${adviceFor(error)}${record}`);
+  };
+}
+
+function delayAfter(error: unknown): number {
+  const decision = decisionOf(error);
+  return decision instanceof Postpone ? Math.max(decision.delayMs, MIN_DELAY_MS) : REPEAT_MS;
+}

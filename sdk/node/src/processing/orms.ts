@@ -1,0 +1,125 @@
+// Turns a handler that takes an ORM's transaction into a Handler. The ORM begins that transaction on our connection, in
+// its usual way. Its types are inferred from the arguments, so that the package needs none of the ORMs.
+// `Input` is a message, or inside bulk() a list of them.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import { Pool, type PoolClient } from "pg";
+import { wrongType } from "../inbox/errors.js";
+import type { Message } from "../inbox/message.js";
+import { MAX_TIMER_MS } from "../inbox/time.js";
+import { checkWrappable, listHandlerOf } from "./bulk.js";
+import type { Handler } from "./handler.js";
+import { nestingOf } from "./loan.js";
+
+type OrmHandler<Tx, Input> = (tx: Tx, message: Input, signal: AbortSignal) => Promise<unknown>;
+type Body<Tx> = (tx: Tx) => Promise<unknown>;
+
+/**
+ * `Input`, or `Message` while that is not inferred yet. In `withKnex(knex, traced(async (trx, message) => …))`, tsc types
+ * the inner call with `never` for `Input`, instead of its default. If the caller's own `Input` is generic, tsc ignores a
+ * branch that is `any`, so the result stays assignable to it.
+ */
+type OrMessage<Input, IsInferred = [Input] extends [never] ? any : true> = IsInferred extends true ? Input : Message;
+
+type Drizzle<Tx> = { transaction(body: Body<Tx>): Promise<unknown> };
+type Kysely<Tx> = { transaction(): { execute(body: Body<Tx>): Promise<unknown> } };
+type Prisma<Tx> = { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> };
+type EntityManager = { transaction(body: Body<unknown>): Promise<unknown> };
+type DataSource<Tx> = { createQueryRunner(): { manager: Tx; connect(): Promise<unknown> } };
+type Knex<Tx> = { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> };
+
+/** `withDrizzle((pool) => drizzle(pool, { schema }), async (tx, message) => …)` */
+export function withDrizzle<Tx, Input = Message>(
+  create: (pool: Pool) => Drizzle<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input> {
+  return withLendingPool(create, handle, (drizzle, body) => drizzle.transaction(body));
+}
+
+/** `withKysely((pool) => new Kysely<Database>({ dialect: new PostgresDialect({ pool }) }), async (trx, message) => …)` */
+export function withKysely<Tx, Input = Message>(
+  create: (pool: Pool) => Kysely<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input> {
+  return withLendingPool(create, handle, (kysely, body) => kysely.transaction().execute(body));
+}
+
+/** `withPrisma((pool) => new PrismaClient({ adapter: new PrismaPg(pool) }), async (tx, message) => …)` */
+export function withPrisma<Tx, Input = Message>(
+  create: (pool: Pool) => Prisma<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input> {
+  const limits = { maxWait: MAX_TIMER_MS, timeout: MAX_TIMER_MS }; // the policy has the timeout, and Prisma's is 5 seconds
+  return withLendingPool(create, handle, (prisma, body) => prisma.$transaction(body, limits));
+}
+
+/** `withTypeOrm(dataSource, async (manager, message) => …)` */
+export function withTypeOrm<Tx extends EntityManager, Input = Message>(
+  dataSource: DataSource<Tx>,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+): Handler<Input> {
+  if (typeof dataSource?.createQueryRunner !== "function") throw wrongType("the first argument", "a DataSource", dataSource);
+  return inTransaction(handle, (db, body) => {
+    const runner = dataSource.createQueryRunner();
+    runner.connect = async () => db;
+    return runner.manager.transaction(() => body(runner.manager));
+  });
+}
+
+/** `withKnex(knex, async (trx, message) => …)` */
+export function withKnex<Tx, Input = Message>(knex: Knex<Tx>, handle: OrmHandler<Tx, OrMessage<Input>>): Handler<Input> {
+  if (typeof knex?.transaction !== "function") throw wrongType("the first argument", "an instance of Knex", knex);
+  return inTransaction(handle, (db, body) => knex.transaction(body, { connection: db }));
+}
+
+const originals = new WeakMap<object, object>();
+
+/** Returns the function that the application has written. */
+export function originalOf(handle: object): object {
+  const inner = listHandlerOf(handle) ?? handle;
+  return originals.get(inner) ?? inner;
+}
+
+function inTransaction<Tx, Input>(
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+  transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>,
+): Handler<Input> {
+  checkWrappable(handle);
+  const handler: Handler<Input> = async (db, message, signal = new AbortController().signal) => {
+    let result: Promise<unknown> | undefined;
+    nestingOf(db)?.shareNext();
+    await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message as OrMessage<Input>, signal))));
+    // If the handler calls trx.commit() or trx.rollback(), Knex returns without waiting for the handler, so we wait
+    // here.
+    return result;
+  };
+  originals.set(handler, handle);
+  return handler;
+}
+
+/**
+ * Offers the connection of the handler that is about to start. The list is empty once the ORM has taken that
+ * connection.
+ */
+const offers = new AsyncLocalStorage<PoolClient[]>();
+
+/**
+ * For ORMs that cannot be given a connection, but only a pool. They get a pool whose connect() returns the running
+ * handler's connection, and nothing else.
+ */
+function withLendingPool<Orm, Tx, Input>(
+  create: (pool: Pool) => Orm,
+  handle: OrmHandler<Tx, OrMessage<Input>>,
+  transact: (orm: Orm, body: Body<Tx>) => Promise<unknown>,
+): Handler<Input> {
+  if (typeof create !== "function") throw wrongType("the first argument", "a function that makes a client from a pool", create);
+  const refuse = (): Promise<never> => Promise.reject(new Error("this client only begins the handler's transaction: use that"));
+  const orm = create(Object.assign(new Pool(), { connect: async () => offers.getStore()?.pop() ?? refuse(), query: refuse }));
+  return inTransaction(handle, (db, body) => {
+    const offer = [db];
+    return offers.run(offer, transact, orm, async (tx) => {
+      if (offer.length > 0) throw new Error("the ORM has used a connection of its own: make its client from the given pool");
+      return body(tx);
+    });
+  });
+}
