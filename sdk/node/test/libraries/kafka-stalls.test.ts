@@ -48,12 +48,12 @@ test("a loop that finishes each poll names a refused record", async (t) => {
 
 test("a record without an id does not wait for another", async (t) => {
   const [broker, holding] = [await Broker.start(t), new Holding(t)];
-  broker.send(0, [...records("a1!"), { id: "", key: "a" }, { id: "", key: "b" }, { id: "" }, ...records("b1")]);
+  broker.send(0, [...records("a1!"), { id: "", key: "a" }, { id: "", key: "b" }, { id: "" }, ...records("b1 c1")]);
   const service = new Service(t, billing(holding.handle, { concurrency: 2 }), broker.options);
   await booked(service, 1);
   holding.release();
-  await service.until(() => broker.committed[0] === 5);
-  assert.deepEqual(await ledger(), ["b1", "a1!"]);
+  await service.until(() => broker.committed[0] === 6);
+  assert.deepEqual(await ledger(), ["c1", "a1!"]); // b1 waits for the dead letter of its key
 });
 
 test("one warning names the bound and the oldest record", async (t) => {

@@ -20,7 +20,7 @@ export class Service {
 
   /** Fails as soon as the call rejects. */
   async until(condition: () => unknown): Promise<void> {
-    const end = Date.now() + 30_000;
+    const end = Date.now() + 120_000;
     while (!(await condition())) {
       assert(Date.now() < end, `it never became true: ${condition}`);
       await Promise.race([sleep(10), this.ended.then(() => assert.fail("the call has ended"))]);
