@@ -16,7 +16,7 @@ ADVICE = {
 }
 
 
-def undeclared(consumer: str, cause: Exception) -> Exception:
+def undeclared(consumer: str, cause: BaseException) -> Exception:
     """Returns the error that ends the loop if a record has a context, but no sequence is declared. No repeat could help."""
     error = RuntimeError(
         f"the consumer {consumer!r} has no sequence for the context {noted_record(cause)} (42704): "

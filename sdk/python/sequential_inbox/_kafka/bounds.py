@@ -1,10 +1,14 @@
 """Stops the Kafka loop from reading while it holds too many records, and notices if it then stands still (K1)."""
 
+import logging
 import math
-from typing import Any
+import time
+from collections.abc import Callable
 
+from .._workers import TICK_SECONDS
+from .dispatch import Dispatcher
+from .identity import place
 from .offsets import Offsets
-from .queue import Entry, Queue
 
 # The loop's last poll can exceed these.
 MOST_UNFINISHED = 5000
@@ -12,13 +16,17 @@ MOST_BYTES = 64 * 2**20
 MOST_UNACKNOWLEDGED = 100_000  # after a crash, Kafka delivers them all again
 
 KEEP_ALIVE_SECONDS = 1
+AT_BOUND = "%s: reading has stopped at the bound of %s, and no message has finished for a lease: the oldest record is %s"
+
+log = logging.getLogger("sequential_inbox")
 
 
 class Bounds:
-    """Times are those of time.monotonic(), which the caller reads."""
+    """The dispatcher's tasks call note_finished() without a lock, because a late update only delays a warning."""
 
-    def __init__(self, queue: Queue[Any], offsets: Offsets) -> None:
-        self.queue, self.offsets = queue, offsets
+    def __init__(self, dispatcher: Dispatcher, offsets: Offsets) -> None:
+        self.dispatcher, self.queue, self.style, self.offsets = dispatcher, dispatcher.queue, dispatcher.style, offsets
+        self.may_have_room = self.style.event()  # wakes wait_for_room()
         self.progress_at = -math.inf
         self.stalled_since: float | None = None  # since when the loop is at a bound without progress
         self.is_reported = False
@@ -33,22 +41,34 @@ class Bounds:
             return "100,000 records that are finished but not acknowledged"
         return None
 
-    def note_finished(self, entry: Entry[Any], now: float) -> None:
-        """The newest message is no progress. Otherwise each record of may_read_one() would earn the next, for ever."""
-        if entry.number < self.queue.added - 1:
-            self.progress_at, self.stalled_since = now, None
+    def note_finished(self, is_newest: bool) -> None:
+        """The newest message is no progress. Otherwise each record that is read at a bound would earn the next, for ever."""
+        if not is_newest:
+            self.progress_at, self.stalled_since = time.monotonic(), None
+        if not self.may_have_room.is_set() and not self.reached():
+            self.may_have_room.set()
 
-    def may_read_one(self, read_at: float, now: float) -> bool:
-        """While messages finish, the loop reads one record a second at a bound. Kafka removes a member that reads none."""
-        return self.progress_at >= read_at and now >= read_at + KEEP_ALIVE_SECONDS
+    async def wait_for_room(self, is_stopping: Callable[[], bool]) -> bool:
+        """Waits until the loop may read on, or is stopping. Returns false if it may read only one record.
 
-    def newly_stalled(self, now: float, lease: float) -> str | None:
-        """Names the bound, once, when the loop has been at it without progress for the lease."""
+        While messages finish, the loop reads one record a second at a bound. Kafka removes a member that reads none.
+        """
+        start = time.monotonic()
+        while self.reached() and not is_stopping():
+            if self.progress_at >= start and time.monotonic() >= start + KEEP_ALIVE_SECONDS:
+                return False
+            await self.style.wait(self.may_have_room, TICK_SECONDS)
+            self.may_have_room.clear()
+        return True
+
+    def warn_if_stalled(self) -> None:
+        """Warns once when the loop has been at a bound without progress for the lease."""
+        consumer, now = self.dispatcher.consumer, time.monotonic()
         if not (bound := self.reached()):
             self.stalled_since = None
-        elif self.stalled_since is None:
+        elif (since := self.stalled_since) is None:
             self.stalled_since, self.is_reported = now, False
-        elif now >= self.stalled_since + lease and not self.is_reported:
+        elif now >= since + consumer.lease.total_seconds() and not self.is_reported:
             self.is_reported = True
-            return bound
-        return None
+            if oldest := self.dispatcher.oldest():
+                log.warning(AT_BOUND, consumer.name, bound, place(oldest))

@@ -7,13 +7,15 @@ them with other messages.
 
 A task takes its share before it has a permit and a connection, because each of our transactions gets its own connection
 from the pool. If it gets none, it gives the share back.
+
+Each message comes with a *ticket*, which means nothing here. The loop gets it back when the message is finished.
 """
 
 import logging
 import math
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from dataclasses import dataclass
 from heapq import heappop, heappush
@@ -21,28 +23,23 @@ from typing import Any, NamedTuple, Protocol
 
 from .._batches import Batches
 from .._bulk import lists_or_batches
-from .._concurrency import BULK_MESSAGES_PER_TASK, is_without_connection, semaphore_for_caller, share_size
+from .._concurrency import BULK_MESSAGES_PER_TASK, is_without_connection, share_size
 from .._consumers import AnyStyle
 from .._errors import lacks_sequence, sqlstate
 from .._message import Message, Outcome
 from .._permits import Caller
 from .._policy import DEFAULT_LIST_SIZE
 from .._processor import Job
-from .._styles import Event, Start, Task, has_greenlets
+from .._styles import Event, Start, Task
 from .._transaction import on_begin
 from .._workers import TICK_SECONDS
-from .advice import undeclared
-from .bounds import Bounds
 from .caution import Caution, Running
-from .identity import place
-from .offsets import Offsets, Ticket
 from .queue import Arrival, Entry, Queue
 
 REPEAT_SECONDS = 1  # the pause after an error
 # A bulk handler's short list does not start beside one that is younger than this. Many short lists would only fill the
 # CPUs, and would deadlock if they lock rows in no fixed order.
 LIST_INTERVAL_SECONDS = 0.02
-AT_BOUND = "%s: reading has stopped at the bound of %s, and no message has finished for a lease: the oldest record is %s"
 LISTS_CONFLICT = (
     "%s: lists have conflicted with each other, so fewer run at once for ten minutes: "
     "let the handler lock its rows in sorted order, at READ COMMITTED"
@@ -62,6 +59,9 @@ class Loop(Protocol):
     def is_stopping(self) -> bool:
         """Returns whether the loop reads no more."""
 
+    def note_finished(self, tickets: list[Any], is_newest: bool) -> None:
+        """The inbox has these messages. `is_newest` says that the first of them is the last one that the loop has added."""
+
     def warn_of_repeat(self, error: Exception) -> None: ...
 
     def fail(self, error: BaseException) -> None:
@@ -70,7 +70,7 @@ class Loop(Protocol):
 
 class Queued(NamedTuple):
     job: Job
-    ticket: Ticket
+    ticket: object
 
 
 @dataclass(eq=False)
@@ -88,36 +88,22 @@ class Share:
         self.is_in_transaction = True
 
 
-def can_read_on(consumer: AnyStyle[Any]) -> bool:
-    """Returns false if the loop must pass each poll to process_batch().
-
-    Without `concurrency`, and at SERIALIZABLE, users can rely on the order between keys. A test's transaction has only one
-    connection. And whoever has overridden process_batch(), say to set a tenant, must go on seeing each message. If
-    gevent has replaced the threads with greenlets, each wait for a record would block all running handlers.
-    """
-    is_overridden = consumer._overrides("process_batch")
-    is_concurrent = consumer.concurrency > 1 and consumer.isolation != "serializable"
-    return is_concurrent and not (is_overridden or has_greenlets()) and semaphore_for_caller(consumer) is not None
-
-
 class Dispatcher:
     """Whoever changes the queue also starts the tasks that have become due, which saves threads a switch for each message."""
 
-    def __init__(self, consumer: AnyStyle[Any], loop: Loop, offsets: Offsets, starts: Sequence[Start]) -> None:
+    def __init__(self, consumer: AnyStyle[Any], loop: Loop, starts: Sequence[Start]) -> None:
         """`starts` has one function for each of the `concurrency` tasks, and each has its own thread."""
         self.consumer, self.loop, self.starts, self.style = consumer, loop, starts, consumer._style
-        self.offsets = offsets
         self.context = copy_context()  # each task gets a copy, whichever task starts it
         self.wakes = [self.style.event() for _ in starts]
         self.tasks: set[Task] = set()
         self.changed = self.style.event()  # wakes run()
-        self.may_have_room = self.style.event()  # wakes wait_for_room()
         # Tasks wait for the workers one after the other. Each wait has a time limit, so waits that ran side by side could
         # let the loop store faster than the workers drain.
         self.backpressure = self.style.lock()
         self.lock = threading.Lock()  # guards all that follows; nobody awaits anything while holding it
         self.queue: Queue[Queued] = Queue()
-        self.bounds, self.caution = Bounds(self.queue, offsets), Caution()
+        self.caution = Caution()
         self.shares: set[Share] = set()  # one for each running task
         # A heap. A share gets the first free thread, because Django opens a connection for each thread that is used.
         self.free_slots = list(range(len(starts)))
@@ -127,7 +113,7 @@ class Dispatcher:
         self.probe: Entry[Queued] | None = None  # the last message that retry_one() has brought back
         self.taken_at = self.finished_at = self.warned_at = self.retry_at = -math.inf
 
-    def add(self, messages: list[Message], tickets: list[Ticket]) -> None:
+    def add(self, messages: list[Message], tickets: Sequence[object]) -> None:
         consumer = self.consumer
         arrivals = [arrival_of(consumer._prepare(it), ticket) for it, ticket in zip(messages, tickets, strict=True)]
         semaphore = consumer._semaphore()  # the application can resize or replace the pool
@@ -136,21 +122,11 @@ class Dispatcher:
             self.queue.add(arrivals)
         self.after_change()
 
-    async def wait_for_room(self) -> bool:
-        """Waits until the loop may read on, or is stopping. Returns false if it may read only one record, at a bound."""
-        start = time.monotonic()
-        while self.bounds.reached() and not self.loop.is_stopping():
-            if self.bounds.may_read_one(start, time.monotonic()):
-                return False
-            await self.style.wait(self.may_have_room, TICK_SECONDS)
-            self.may_have_room.clear()
-        return True
-
-    async def run(self) -> None:
+    async def run(self, on_tick: Callable[[], None]) -> None:
         """Starts the shares that become due with time. When the loop halts, it returns once the running tasks have ended."""
         try:
             while not self.loop.is_halting():
-                self.warn_if_stalled()
+                on_tick()
                 await self.style.wait(self.changed, min(self.start_tasks(), TICK_SECONDS))
                 self.changed.clear()
             while shares := self.running_shares():
@@ -162,12 +138,11 @@ class Dispatcher:
             for task in self.tasks.copy():
                 task.cancel()
 
-    def warn_if_stalled(self) -> None:
+    def oldest(self) -> Message | None:
+        """Returns the unfinished message that was added first."""
         with self.lock:
-            bound = self.bounds.newly_stalled(time.monotonic(), self.consumer.lease.total_seconds())
-            oldest = self.queue.oldest(it.entries[0] for it in self.shares if it.entries) if bound else None
-        if oldest:
-            log.warning(AT_BOUND, self.consumer.name, bound, place(oldest.message.job.message))
+            entry = self.queue.oldest(it.entries[0] for it in self.shares if it.entries)
+        return entry.message.job.message if entry else None
 
     def running_shares(self) -> list[Share]:
         with self.lock:
@@ -254,7 +229,7 @@ class Dispatcher:
                 await self.run_share(share)
             except Exception as error:
                 if lacks_sequence(error):
-                    self.loop.fail(undeclared(self.consumer.name, error))
+                    self.loop.fail(error)
                 elif is_without_connection(error):
                     await self.pause_after_refusal(share, error)
                 else:
@@ -333,14 +308,12 @@ class Dispatcher:
             del share.entries[: len(outcomes)]
             for it in finished:
                 self.queue.finish(it)
-            self.offsets.finish([it.message.ticket for it in finished])
             if self.is_failing or finished[0] is self.probe:  # the cause of the errors may be gone
                 while self.queue.aside:
                     self.queue.bring_back()
             self.is_failing, self.finished_at = False, time.monotonic()
-            self.bounds.note_finished(finished[0], self.finished_at)
-            if not self.may_have_room.is_set() and not self.bounds.reached():
-                self.may_have_room.set()
+            is_newest = finished[0].number == self.queue.added - 1
+        self.loop.note_finished([it.message.ticket for it in finished], is_newest)
 
     def set_aside(self, share: Share, error: Exception) -> None:
         """Sets the share's first message aside, for which the inbox has raised.
@@ -385,7 +358,7 @@ class Dispatcher:
         self.loop.warn_of_repeat(error)
 
 
-def arrival_of(job: Job, ticket: Ticket) -> Arrival[Queued]:
+def arrival_of(job: Job, ticket: object) -> Arrival[Queued]:
     job.has_other_tasks = True
     size = sum(len(it) for it in job.arguments.values() if isinstance(it, bytes | str))
     return Arrival(Queued(job, ticket), job.order_keys(), size)

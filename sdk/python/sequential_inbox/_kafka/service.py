@@ -13,19 +13,21 @@ from functools import partial
 from typing import Any, TypeVar
 
 from .._cancellation import Cancelled, WorkerState, current_worker
-from .._consumers import Async, Blocking
+from .._concurrency import semaphore_for_caller
+from .._consumers import AnyStyle, Async, Blocking
 from .._deadline import PROMPT_SECONDS
 from .._errors import kind_and_stack, lacks_sequence, noted_record
 from .._message import Message
 from .._policy import DEFAULT_LIST_SIZE, Policy
 from .._processor import requested_delay
 from .._signals import stop_for_work
-from .._styles import Event, Start, Style, Task, Threads, join
+from .._styles import Event, Start, Style, Task, Threads, has_greenlets, join
 from .._variables import attach, changes, in_context
 from .._workers import TICK_SECONDS
 from .advice import advice_for, undeclared
+from .bounds import Bounds
 from .client import Client, Record
-from .dispatch import REPEAT_SECONDS, Dispatcher, can_read_on
+from .dispatch import REPEAT_SECONDS, Dispatcher
 from .identity import Identify, identified, place, unidentified
 from .offsets import Ticket
 from .starts import Starts
@@ -49,6 +51,7 @@ class Service:
     stop: Event  # the application's, or that of the signals
     start_in_thread: Start  # starts a task in the one thread that may call the client
     working: Task  # runs the workers
+    bounds: Bounds  # only with a dispatcher
 
     def __init__(self, consumer: Blocking[Any] | Async[Any], client: Client, identify: Identify | None, finish_on_stop: bool) -> None:
         self.consumer, self.client, self.identify, self.finish_on_stop = consumer, client, identify, finish_on_stop
@@ -162,10 +165,11 @@ class Service:
             # The first thread keeps its connections, or each message of a quiet topic would need a new one.
             limits = [None] + [IDLE_SECONDS] * (self.consumer.concurrency - 1)
             starts = [threads.enter_context(self.style.workers(1, it)) for it in limits]
-            dispatcher = Dispatcher(self.consumer, self, self.client.offsets, starts)
+            dispatcher = Dispatcher(self.consumer, self, starts)
+            self.bounds = Bounds(dispatcher, self.client.offsets)
             reading = start(self.guard(partial(self.read, dispatcher)))
             try:
-                await dispatcher.run()
+                await dispatcher.run(self.bounds.warn_if_stalled)
                 await join(self.style, reading, math.inf)
             finally:
                 reading.cancel()
@@ -175,7 +179,7 @@ class Service:
         full_size, has_room = poll_size(self.consumer), True
         while not self.is_stopping():
             await self.pass_on(await self.call_client(self.client.poll(full_size if has_room else 1)), dispatcher)
-            has_room = not dispatcher or await dispatcher.wait_for_room()
+            has_room = not dispatcher or await self.bounds.wait_for_room(self.is_stopping)
         while self.client.offsets.unfinished and not self.is_halting():  # only with finish_on_stop
             await self.style.wait(self.halting, TICK_SECONDS)
         if self.starts.has_stored and not self.is_halting():  # also only then
@@ -289,6 +293,10 @@ class Service:
         if self.halting.is_set():
             raise Cancelled
 
+    def note_finished(self, tickets: list[Ticket], is_newest: bool) -> None:
+        self.client.offsets.finish(tickets)
+        self.bounds.note_finished(is_newest)
+
     def warn_of_repeat(self, error: Exception) -> None:
         kind, stack = kind_and_stack(error)
         record = f" ({it})" if (it := noted_record(error)) else ""
@@ -298,7 +306,7 @@ class Service:
     def fail(self, error: BaseException) -> None:
         """After the shutdown_timeout, the error only says that a handler was cancelled."""
         if not self.reader.is_cancelled:
-            self.errors.append(error)
+            self.errors.append(undeclared(self.consumer.name, error) if lacks_sequence(error) else error)
         self.halting.set()
         self.stopping.set()
 
@@ -316,6 +324,18 @@ class Service:
     def start_client(self, call: Coroutine[Any, Any, object]) -> Task:
         task: Any = self.start_in_thread(call)
         return asyncio.wrap_future(task) if self.is_async else task
+
+
+def can_read_on(consumer: AnyStyle[Any]) -> bool:
+    """Returns false if the loop must pass each poll to process_batch().
+
+    Without `concurrency`, and at SERIALIZABLE, users can rely on the order between keys. A test's transaction has only one
+    connection. And whoever has overridden process_batch(), say to set a tenant, must go on seeing each message. If
+    gevent has replaced the threads with greenlets, each wait for a record would block all running handlers.
+    """
+    is_overridden = consumer._overrides("process_batch")
+    is_concurrent = consumer.concurrency > 1 and consumer.isolation != "serializable"
+    return is_concurrent and not (is_overridden or has_greenlets()) and semaphore_for_caller(consumer) is not None
 
 
 def poll_size(policy: Policy[Any]) -> int:
