@@ -3,11 +3,20 @@
 The rest of this text is for maintainers. Comments cite rules such as W1, which tests/conformance/clients.md in the
 repository defines for the clients in all languages.
 
-The logic is written once, as coroutines, and _styles.py runs it with threads or with asyncio. A consumer derives from one
-class for each duty: Policy has the options, Transactions begins and commits, Inbox calls the SQL functions, HandlerRunner
-runs the handler, and Processor takes one message from its start to its outcome. _batches.py, _bulk.py, _concurrency.py and
-_workers.py build on that. _psycopg.py, django.py and sqlalchemy.py only supply the transaction. kafka.py reads from the
-broker.
+Each part imports only those above it:
+
+| part | job |
+|---|---|
+| _inbox/ | the thin client: SQL calls, their transactions, and the drivers |
+| _processing/ | one transaction of the handler: for a message, a batch or a list |
+| _workers/ | stored messages |
+| _scheduler/ | which messages run side by side; it knows no broker |
+| _consumer.py | the public calls. _psycopg.py, django.py and sqlalchemy.py add the transaction. |
+| _kafka/ | the loop behind kafka.py |
+
+The logic is written once, as coroutines, and _inbox/styles.py runs it with threads or with asyncio. A consumer derives from
+one class for each duty: Policy has the options, Transactions begins and commits, Inbox calls the SQL functions,
+HandlerRunner runs the handler, Processor takes one message from its start to its outcome, and Scheduler runs a call.
 
 | term | meaning |
 |---|---|
@@ -24,14 +33,14 @@ broker.
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from ._message import Message, Outcome, Permanent, Postpone
-from ._policy import bulk
-from ._signals import stop_on_signal
+from ._inbox.message import Message, Outcome, Permanent, Postpone
+from ._processing.policy import bulk
+from ._workers.signals import stop_on_signal
 
 __all__ = ["AsyncConsumer", "Consumer", "Message", "Outcome", "Permanent", "Postpone", "bulk", "install", "stop_on_signal"]
 
 if TYPE_CHECKING:
-    from ._install import install
+    from ._inbox.install import install
     from ._psycopg import AsyncConsumer, Consumer
 else:
 
@@ -39,4 +48,4 @@ else:
         """Only these need psycopg 3. Django and SQLAlchemy can have another driver."""
         if name not in ("AsyncConsumer", "Consumer", "install"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module("._install" if name == "install" else "._psycopg", __name__), name)
+        return getattr(import_module("._inbox.install" if name == "install" else "._psycopg", __name__), name)

@@ -11,15 +11,15 @@ from psycopg.postgres import types
 from psycopg.rows import RowMaker
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
-from ._consumers import Async, Blocking
-from ._deadline import Deadline
-from ._drivers.psycopg import Psycopg
-from ._message import Message
-from ._policy import Isolation
-from ._proxy import ConnectionProxy
-from ._styles import may_block
-from ._transaction import Transaction, rollback_after_failed_commit
-from ._values import wrong_type
+from ._consumer import Async, Blocking
+from ._inbox.deadline import Deadline
+from ._inbox.drivers.psycopg import Psycopg
+from ._inbox.isolation import Isolation
+from ._inbox.message import Message
+from ._inbox.styles import may_block
+from ._inbox.transaction import Transaction, rollback_after_failed_commit
+from ._inbox.values import wrong_type
+from ._processing.proxy import ConnectionProxy
 
 TEXT = types["text"].oid
 

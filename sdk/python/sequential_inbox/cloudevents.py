@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, replace
 from typing import NamedTuple, NoReturn
 
-from ._message import Message
+from ._inbox.message import Message
 
 __all__ = ["Event", "identify", "read"]
 

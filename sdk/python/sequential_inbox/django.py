@@ -15,16 +15,16 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
 
-from ._consumers import Blocking
-from ._deadline import Deadline
-from ._drivers import driver_class
-from ._drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
-from ._errors import log_callback
-from ._message import Message
-from ._policy import Isolation
-from ._styles import Event, Threads
-from ._transaction import ENDED, Transaction, rollback_after_failed_commit
-from ._values import wrong_type
+from ._consumer import Blocking
+from ._inbox.deadline import Deadline
+from ._inbox.drivers import driver_class
+from ._inbox.drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
+from ._inbox.errors import log_callback
+from ._inbox.isolation import Isolation
+from ._inbox.message import Message
+from ._inbox.styles import Event, Threads
+from ._inbox.transaction import ENDED, Transaction, rollback_after_failed_commit
+from ._inbox.values import wrong_type
 
 __all__ = ["Consumer"]
 

@@ -4,14 +4,14 @@ import inspect
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, overload
 
-from ._consumers import Async, Blocking
+from ._consumer import Async, Blocking
+from ._inbox.message import Message
+from ._inbox.styles import Event, finish
+from ._inbox.values import wrong_type
 from ._kafka.client import Client
-from ._kafka.identity import Identify
-from ._kafka.service import Service
+from ._kafka.identify import Identify
+from ._kafka.reader import Service
 from ._kafka.settings import complete
-from ._message import Message
-from ._styles import Event, finish
-from ._values import wrong_type
 
 __all__ = ["consume"]
 

@@ -12,13 +12,13 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, a
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from typing_extensions import TypeVar  # SQLAlchemy needs it too
 
-from ._consumers import Async, Blocking
-from ._deadline import Deadline
-from ._message import Message
-from ._policy import Isolation
-from ._sessions import NewSession, begin, check_private_members, limit_logins, to_statement
-from ._transaction import Transaction
-from ._values import wrong_type
+from ._consumer import Async, Blocking
+from ._inbox.deadline import Deadline
+from ._inbox.isolation import Isolation
+from ._inbox.message import Message
+from ._inbox.transaction import Transaction
+from ._inbox.values import wrong_type
+from ._processing.sessions import NewSession, begin, check_private_members, limit_logins, to_statement
 
 __all__ = ["AsyncConsumer", "Consumer"]
 

@@ -23,7 +23,7 @@ TIMEOUT = timedelta(seconds=1)  # only for handlers that hang until the test rel
 NEVER = timedelta(hours=1)
 
 # A busy machine would fail batches for their slow handlers. The conformance suite has those.
-patch("sequential_inbox._batches.time", SimpleNamespace(monotonic=lambda: 0)).start()
+patch("sequential_inbox._processing.batches.time", SimpleNamespace(monotonic=lambda: 0)).start()
 
 
 def book(db: Any, message: Message) -> None:
@@ -129,7 +129,7 @@ def check_deadline(poll: Callable[[], object], can_cancel: bool = True) -> None:
 
     # With the default lease, the poll gets one second.
     shutdown, late = socket.socket.shutdown, patch("socket.socket.shutdown", late_shutdown)
-    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._patience.MARGIN_SECONDS", -29), late:
+    with closing(psycopg2.connect("")) as db, patch("sequential_inbox._inbox.patience.MARGIN_SECONDS", -29), late:
         db.cursor().execute("LOCK inbox.sequenced_message")
         with raises(Exception, match="cancel|closed|lost|EOF"):
             poll()

@@ -110,7 +110,7 @@ def test_put_wakes_workers_that_would_not_poll_again() -> None:
         await consumer.put(Message("m"))  # the first poll has had the only connection before it
         await asyncio.wait_for(work, PATIENCE)
 
-    never = patch("sequential_inbox._workers.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
+    never = patch("sequential_inbox._workers.workers.FIRST_PAUSE_SECONDS", NEVER.total_seconds())
     with started("plain", print, poll_interval=NEVER) as (runner, consumer), never:
         runner.run(check(consumer))
 
@@ -122,7 +122,7 @@ def test_a_blocked_event_loop_misses_no_deadline() -> None:
         await db.execute(BOOK, [message.id])
         asyncio.get_running_loop().call_soon(time.sleep, 6)
 
-    prompt = patch("sequential_inbox._deadline.PROMPT_SECONDS", 3)
+    prompt = patch("sequential_inbox._inbox.deadline.PROMPT_SECONDS", 3)
     with started("plain", handle) as (runner, consumer), prompt:
         assert runner.run(consumer.process(Message("m"))) == "processed"
 

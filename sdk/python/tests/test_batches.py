@@ -7,7 +7,7 @@ from psycopg import Connection
 from psycopg_pool import ConnectionPool
 from pytest import approx, raises
 from sequential_inbox import Consumer, Message
-from sequential_inbox._batch_size import BatchSize
+from sequential_inbox._processing.batch_size import BatchSize
 
 from support import book, check_values_in_a_batch, ledger, messages, transactions, value
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from pytest import approx, fixture, mark, raises
 from sequential_inbox import Message
-from sequential_inbox._concurrency import ConcurrentCall, groups
+from sequential_inbox._scheduler.concurrency import ConcurrentCall, groups
 from sequential_inbox.sqlalchemy import Consumer
 from sqlalchemy import NullPool, StaticPool, create_engine
 
@@ -36,7 +36,7 @@ def calls() -> Iterator[list[ConcurrentCall]]:
         return seen[-1]
 
     seen: list[ConcurrentCall] = []
-    with patch("sequential_inbox._consumers.ConcurrentCall", new_call):
+    with patch("sequential_inbox._scheduler.scheduler.ConcurrentCall", new_call):
         yield seen
 
 
@@ -166,7 +166,7 @@ def test_the_size_of_each_pool_of_sqlalchemy(options: dict[str, Any], size: floa
 
 
 def test_short_contexts_share_a_batch() -> None:
-    with started("pool", 3) as stack, patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"):  # a busy machine would meet them
+    with started("pool", 3) as stack, patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"):  # a busy machine would meet them
         consumer = stack.consumer("billing", stack.book, concurrency=2, batch_size=50)
         assert consumer.process_batch(in_contexts("a1 b1 c1 d1 a2 b2 c2 d2")) == ["processed"] * 8
     assert transactions() == 2

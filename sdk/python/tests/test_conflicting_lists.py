@@ -9,20 +9,20 @@ from unittest.mock import patch
 
 from pytest import LogCaptureFixture, fixture, mark
 from sequential_inbox import Message
-from sequential_inbox._kafka.caution import Caution, Running
+from sequential_inbox._scheduler.caution import Caution, Running
 
 from stacks import Stack, started
 from support import ledger, stored
 from topics import BOTH_STYLES, Topic
 
 WARNING = "lists have conflicted with each other, so fewer run at once for ten minutes: let the handler lock its rows in sorted"
-SLOW_LIST_SECONDS = "sequential_inbox._kafka.caution.SLOW_LIST_SECONDS"
+SLOW_LIST_SECONDS = "sequential_inbox._scheduler.caution.SLOW_LIST_SECONDS"
 
 
 @fixture
 def topic() -> Iterator[Topic]:
     """It has four full lists. On a busy machine, one of them could seem to hang, or meet the limits of a batch."""
-    with patch(SLOW_LIST_SECONDS, math.inf), patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"):
+    with patch(SLOW_LIST_SECONDS, math.inf), patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"):
         (it := Topic()).send_together((f"m{number}", f"m{number}".encode()) for number in range(400))
         yield it
 
@@ -102,7 +102,7 @@ def test_a_list_is_not_slow_as_long_as_its_parts_finish(name: str) -> None:
     seconds: list[int] = []
     (topic := Topic()).send_together((f"m{number}", None) for number in range(200))
     clock = SimpleNamespace(monotonic=lambda: sum(seconds) + perf_counter() / 1000, perf_counter=perf_counter)
-    with started(name, size=6) as stack, patch("sequential_inbox._kafka.dispatch.time", clock):
+    with started(name, size=6) as stack, patch("sequential_inbox._scheduler.dispatcher.time", clock):
         consumer = stack.bulk_consumer("billing", handle, concurrency=2, batch_size=100)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: sum(lengths[3:]) == 200))
     assert lengths == [100] * 3 + [13] * 7 + [9, 100]

@@ -11,9 +11,9 @@ import psycopg2
 from django.db import transaction
 from pytest import mark, raises
 from sequential_inbox import Message
-from sequential_inbox._drivers.psycopg2 import Psycopg2
-from sequential_inbox._patience import commits_of
-from sequential_inbox._styles import finish
+from sequential_inbox._inbox.drivers.psycopg2 import Psycopg2
+from sequential_inbox._inbox.patience import commits_of
+from sequential_inbox._inbox.styles import finish
 from sqlalchemy import event
 
 from stacks import NAMES, started
@@ -23,7 +23,7 @@ from support import NEVER, PATIENCE, at_commit, ledger, sessions, stored, until
 def test_psycopg2_leaves_no_call_waiting_although_it_cannot_cancel() -> None:
     with started("psycopg2") as stack, closing(psycopg2.connect("")) as rival:
         rival.cursor().execute("SELECT inbox.inbox_take('plain', 'm', NULL, '')")
-        with patch("sequential_inbox._patience.MARGIN_SECONDS", -29.5), raises(Exception, match="closed|EOF|lock timeout"):
+        with patch("sequential_inbox._inbox.patience.MARGIN_SECONDS", -29.5), raises(Exception, match="closed|EOF|lock timeout"):
             stack.run(stack.consumer("plain", stack.book).process(Message("m")))
         until(lambda: not sessions("wait_event_type = 'Lock'"))
 
@@ -46,7 +46,7 @@ def test_a_handler_of_psycopg2_has_the_limits_of_its_session() -> None:
 def test_psycopg2_sends_no_cancel_to_a_silent_server() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
         db = Mock(fileno=client.fileno, info=Mock(transaction_status=psycopg2.extensions.TRANSACTION_STATUS_ACTIVE))
-        with patch("sequential_inbox._drivers.psycopg2.CANCEL_SECONDS", 0.1):
+        with patch("sequential_inbox._inbox.drivers.psycopg2.CANCEL_SECONDS", 0.1):
             finish(Psycopg2(db).disconnect())
     assert db.close.called and not db.cancel.called
 
@@ -77,7 +77,7 @@ def test_a_commit_that_waits_in_vain_for_the_trial_uses_no_attempt(name: str) ->
         commits.trial.release()
         return await type(consumer)._postpone(consumer, *arguments)
 
-    with started(name) as stack, patch("sequential_inbox._patience.TRIAL_WAIT_SECONDS", 0):
+    with started(name) as stack, patch("sequential_inbox._inbox.patience.TRIAL_WAIT_SECONDS", 0):
         consumer, commits = stack.consumer("plain", handle), commits_of(stack.consumer("other", handle)._pool_key())
         with patch.object(consumer, "_postpone", postpone):
             assert (stack.run(consumer.process(Message("m"))), ledger()) == ("postponed", [])
@@ -100,7 +100,7 @@ def test_the_watchdog_never_calls_a_mock_of_sleep(prelude: str) -> None:
         {prelude}
         import threading, unittest.mock
         with unittest.mock.patch("time.sleep", side_effect=SystemExit) as sleep:
-            from sequential_inbox._deadline import TICK_SECONDS, Deadline
+            from sequential_inbox._inbox.deadline import TICK_SECONDS, Deadline
             with (deadline := Deadline("plain", is_async=False)).watch(print):
                 while deadline.now < 2 * TICK_SECONDS and not sleep.called:
                     threading.Event().wait(0.05)

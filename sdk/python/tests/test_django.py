@@ -14,7 +14,7 @@ from django.test import override_settings
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, bulk
 from sequential_inbox import django as inbox
-from sequential_inbox._deadline import watchdog
+from sequential_inbox._inbox.deadline import watchdog
 
 import stacks  # noqa: F401 # it configures Django
 from support import (

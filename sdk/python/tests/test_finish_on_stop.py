@@ -20,7 +20,7 @@ UNFINISHED = "billing: finish_on_stop could not finish all records, and leaves s
 
 @fixture
 def topic() -> Iterator[Topic]:
-    with patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01):
+    with patch("sequential_inbox._kafka.reader.REPEAT_SECONDS", 0.01):
         yield Topic()
 
 

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from sequential_inbox._gate import Gate
+from sequential_inbox._workers.gate import Gate
 
 from support import NEVER
 
@@ -20,7 +20,7 @@ def test_all_that_have_waited_poll_before_the_next_suspect() -> None:
     gate = Gate()
     assert gate.close() and not gate.enter("b") and not gate.enter("c")
     gate.open()
-    with patch("sequential_inbox._gate.INVITATION_SECONDS", NEVER.total_seconds()):
+    with patch("sequential_inbox._workers.gate.INVITATION_SECONDS", NEVER.total_seconds()):
         assert not gate.enter("a") and gate.enter("b") and gate.close()
     gate.leave("b")
     assert gate.has_polls() and gate.enter("c")
@@ -32,5 +32,5 @@ def test_a_poll_that_hangs_does_not_keep_an_open_gate_to_itself() -> None:
     gate = Gate()
     assert gate.close() and not gate.enter("b")
     gate.open()
-    with patch("sequential_inbox._gate.INVITATION_SECONDS", 0):
+    with patch("sequential_inbox._workers.gate.INVITATION_SECONDS", 0):
         assert gate.enter("b") and gate.enter("a")

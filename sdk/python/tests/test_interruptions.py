@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 from pytest import fixture, mark
 from sequential_inbox import Message
-from sequential_inbox._deadline import Deadline
+from sequential_inbox._inbox.deadline import Deadline
 
 from relay import Relay, relayed
 from stacks import NAMES, Stack, settled, started
@@ -125,7 +125,7 @@ class Service:
 @fixture
 def relay() -> Iterator[Relay]:
     usual = signal.getsignal(signal.SIGINT)
-    with relayed() as it, patch("sequential_inbox._deadline.PROMPT_SECONDS", PATIENCE):
+    with relayed() as it, patch("sequential_inbox._inbox.deadline.PROMPT_SECONDS", PATIENCE):
         yield it
     signal.signal(signal.SIGINT, usual)
 
@@ -145,7 +145,7 @@ def test_sweep(relay: Relay, name: str, way: str, kind: str) -> None:
             await service.call(kind)
         assert not relay.before_answer
 
-    with started(name, **OPTIONS.get(name, {})) as stack, patch("sequential_inbox._transaction.Deadline", new_deadline):
+    with started(name, **OPTIONS.get(name, {})) as stack, patch("sequential_inbox._inbox.transaction.Deadline", new_deadline):
         service = Service(stack)
         interruptions = Interruptions(stack, is_psycopg2=name == "psycopg2" or not HAS_PSYCOPG)
         signal.signal(signal.SIGINT, interruptions.on_signal)

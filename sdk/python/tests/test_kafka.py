@@ -21,9 +21,9 @@ import confluent_kafka
 import psycopg2
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone, bulk
-from sequential_inbox._kafka.identity import identified
-from sequential_inbox._kafka.service import poll_size
-from sequential_inbox._styles import finish
+from sequential_inbox._inbox.styles import finish
+from sequential_inbox._kafka.identify import identified
+from sequential_inbox._kafka.reader import poll_size
 from sequential_inbox.kafka import consume
 
 from stacks import NAMES, settled, started
@@ -35,7 +35,7 @@ RECORD = Message("id", "key", b"{}", type="topic", message_key=b"key", headers={
 
 @fixture
 def topic() -> Iterator[Topic]:
-    with patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01):
+    with patch("sequential_inbox._kafka.reader.REPEAT_SECONDS", 0.01):
         yield Topic()
 
 

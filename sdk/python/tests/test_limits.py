@@ -27,13 +27,13 @@ variable: ContextVar[str] = ContextVar("variable", default="unset")
 
 @fixture
 def short_default() -> Iterator[None]:
-    with patch.multiple("sequential_inbox._cancellation", DEFAULT_LEASES=0, DEFAULT_SECONDS=1, SHORTEST_ERRAND_SECONDS=0):
+    with patch.multiple("sequential_inbox._processing.cancellation", DEFAULT_LEASES=0, DEFAULT_SECONDS=1, SHORTEST_ERRAND_SECONDS=0):
         yield
 
 
 @mark.parametrize(("lease", "seconds"), [(5, 300), (60, 600)])
 def test_the_default_is_ten_leases_and_at_least_five_minutes(lease: int, seconds: int) -> None:
-    with started("psycopg2") as stack, patch("sequential_inbox._deadline.Deadline.limit_handler") as limit:
+    with started("psycopg2") as stack, patch("sequential_inbox._inbox.deadline.Deadline.limit_handler") as limit:
         stack.consumer("plain", stack.book, lease=timedelta(seconds=lease)).process(Message("m"))
     assert limit.call_args.args[0] == seconds
 
@@ -82,7 +82,7 @@ def test_the_kafka_loop_goes_on_without_a_thread_that_hangs(name: str, concurren
 
     async def scene() -> None:
         until(lambda: value("SELECT count(*) FROM inbox.inbox_messages WHERE attempts = 1"))
-        with patch("sequential_inbox._cancellation.DEFAULT_SECONDS", PATIENCE):
+        with patch("sequential_inbox._processing.cancellation.DEFAULT_SECONDS", PATIENCE):
             topic.send_ids("b1 c1")
             until(lambda: len(ledger()) == 2)
         release.set()
@@ -141,7 +141,7 @@ def test_a_login_that_gets_no_answer_is_given_up(name: str) -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as mute,
         patch.dict("os.environ", PGHOST="127.0.0.1", PGPORT=str(mute.getsockname()[1])),
-        patch("sequential_inbox._sessions.LOGIN_SECONDS", 1),
+        patch("sequential_inbox._processing.sessions.LOGIN_SECONDS", 1),
         patch("sequential_inbox.django.LOGIN_SECONDS", 1),
         patch("psycopg.conninfo._DEFAULT_CONNECT_TIMEOUT", 1) if HAS_PSYCOPG else nullcontext(),
         started(name) as stack,
@@ -155,8 +155,9 @@ def test_with_gevent_the_workers_go_on_without_a_greenlet_that_hangs() -> None:
         import gevent.monkey
         gevent.monkey.patch_all()
         import psycopg_pool, threading
-        from sequential_inbox import Consumer, Message, _cancellation
-        _cancellation.DEFAULT_LEASES, _cancellation.DEFAULT_SECONDS, _cancellation.SHORTEST_ERRAND_SECONDS = 0, 1, 0
+        from sequential_inbox import Consumer, Message
+        from sequential_inbox._processing import cancellation
+        cancellation.DEFAULT_LEASES, cancellation.DEFAULT_SECONDS, cancellation.SHORTEST_ERRAND_SECONDS = 0, 1, 0
         def handle(db, message):
             stop.set() if message.id == "next" else threading.Event().wait()
         consumer, stop = Consumer(psycopg_pool.ConnectionPool(open=True), "plain", handle), threading.Event()

@@ -3,7 +3,7 @@
 from typing import Any
 
 from sequential_inbox import Message, Permanent
-from sequential_inbox._list_length import ListLength
+from sequential_inbox._processing.list_length import ListLength
 
 from stacks import started
 

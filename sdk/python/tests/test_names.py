@@ -11,7 +11,7 @@ from typing import Any
 from psycopg_pool import ConnectionPool
 from pytest import LogCaptureFixture, raises
 from sequential_inbox import Consumer, Message, bulk
-from sequential_inbox._names import code
+from sequential_inbox._workers.names import code
 
 from stacks import NAMES, started
 from support import book, execute, ledger, until

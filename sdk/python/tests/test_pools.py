@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 from pytest import mark, raises
 from sequential_inbox import Message
-from sequential_inbox._permits import Caller, NoPermit, Permit, Semaphore
-from sequential_inbox._policy import Policy
-from sequential_inbox._styles import Threads, finish
+from sequential_inbox._inbox.styles import Threads, finish
+from sequential_inbox._processing.permits import Caller, NoPermit, Permit, Semaphore
+from sequential_inbox._processing.policy import Policy
 
 from stacks import NAMES, settled, started
 from support import NEVER, PATIENCE, ledger, messages, stored, until, value
@@ -58,7 +58,7 @@ def test_what_ends_the_wait(holder: str, is_for_worker: bool, outage_at: int | N
         if clock.now == 1000:
             busy.release()
 
-    with patch("sequential_inbox._permits.time", clock), patch.object(style := Threads(), "wait", wait):
+    with patch("sequential_inbox._processing.permits.time", clock), patch.object(style := Threads(), "wait", wait):
         caller = Caller(semaphore, Policy("own", print), style, may_skip=True)
         try:
             finish(caller.acquire(permit := caller.new_permit(), style.event()))
@@ -295,8 +295,8 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
         new_consumer = stack.bulk_consumer if way == "list" else stack.consumer
         consumer = new_consumer("plain", handle, concurrency=2, batch_size=1 if way == "single" else 4)
         with (
-            patch("sequential_inbox._concurrency.BULK_MESSAGES_PER_TASK", 4),
-            patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
+            patch("sequential_inbox._scheduler.concurrency.BULK_MESSAGES_PER_TASK", 4),
+            patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
             patch.object(consumer, "_begin", wraps=consumer._begin) as begin,
         ):
             assert stack.run(run()) == ["processed"] * 8

@@ -77,7 +77,7 @@ def test_one_busy_context_needs_a_poll_for_four_messages() -> None:
     consumer, stop = Consumer(pool, "billing", handle, poll_interval=NEVER), threading.Event()
     for id in "abcdefghijkl":
         consumer.put(Message(id, "busy"))
-    pause = patch.multiple("sequential_inbox._workers", FIRST_PAUSE_SECONDS=PATIENCE, SHARE_SECONDS=PATIENCE)
+    pause = patch.multiple("sequential_inbox._workers.workers", FIRST_PAUSE_SECONDS=PATIENCE, SHARE_SECONDS=PATIENCE)
     with pause, patch.object(consumer, "_poll", wraps=consumer._poll) as poll:
         consumer.work(4, stop)
     assert (ledger(), poll.call_count) == (list("abcdefghijkl"), 3)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from random import Random
 
 from pytest import mark
-from sequential_inbox._kafka.queue import Arrival, Entry, Queue
+from sequential_inbox._scheduler.queue import Arrival, Entry, Queue
 
 TASKS = 4
 ASIDE = TASKS  # stands for the task of a message that is set aside

@@ -29,9 +29,9 @@ record: ContextVar[str | None] = ContextVar("record")
 @fixture
 def topic() -> Iterator[Topic]:
     with (
-        patch("sequential_inbox._kafka.service.REPEAT_SECONDS", 0.01),
-        patch("sequential_inbox._kafka.dispatch.REPEAT_SECONDS", 0.01),
-        patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
+        patch("sequential_inbox._kafka.reader.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._scheduler.dispatcher.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
     ):
         yield Topic()
 
@@ -163,7 +163,7 @@ def test_django_does_not_log_in_for_each_message_of_a_quiet_topic(topic: Topic) 
 
     sent: list[str] = []
     pids: set[int] = set()
-    with started("django") as stack, patch("sequential_inbox._kafka.service.IDLE_SECONDS", 0.001):
+    with started("django") as stack, patch("sequential_inbox._kafka.reader.IDLE_SECONDS", 0.001):
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=4), scene)
     assert len(pids) <= 2  # one, unless a message has arrived before the last one's task has ended
 
@@ -179,7 +179,7 @@ def test_a_busy_key_keeps_its_batches_in_a_pool_of_two_with_a_full_queue(name: s
     topic.send_ids(" ".join(ids))
     with (
         started(name, size=2) as stack,
-        patch("sequential_inbox._kafka.service.poll_size", return_value=10),
+        patch("sequential_inbox._kafka.reader.poll_size", return_value=10),
         patch("sequential_inbox._kafka.bounds.MOST_UNFINISHED", 10),
     ):
         consumer = stack.consumer("billing", handle, concurrency=16, batch_size=10)

@@ -33,7 +33,7 @@ tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
 
 @fixture
 def topic() -> Iterator[Topic]:
-    with patch("sequential_inbox._inbox.BATCH_LIMITS", "'0'"):  # a busy machine would meet them
+    with patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"):  # a busy machine would meet them
         yield Topic()
 
 
@@ -130,9 +130,9 @@ def test_the_third_start_at_a_record_stores_the_first_poll_with_a_new_message(to
     program = f"""if True:
         import os, psycopg_pool, uuid
         from sequential_inbox import Consumer, kafka
-        from sequential_inbox._kafka import service
-        starts = service.Starts
-        service.Starts = lambda consumer, _: starts(consumer, "{topic.name}")
+        from sequential_inbox._kafka import reader
+        starts = reader.Starts
+        reader.Starts = lambda consumer, _: starts(consumer, "{topic.name}")
         def handle(db, message):
             if message.id == "a2":
                 os._exit(9)

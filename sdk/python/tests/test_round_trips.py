@@ -64,7 +64,7 @@ def test_a_commit_that_fails_is_a_failure(relay: Relay, name: str) -> None:
 
 @mark.parametrize("name", NAMES)
 def test_the_begin_before_a_take_has_a_deadline(relay: Relay, name: str, caplog: LogCaptureFixture) -> None:
-    with started(name) as stack, patch("sequential_inbox._deadline.PROMPT_SECONDS", 3):
+    with started(name) as stack, patch("sequential_inbox._inbox.deadline.PROMPT_SECONDS", 3):
         consumer = stack.consumer("plain", stack.book)
         assert stack.run(consumer.process(Message("first"))) == "processed"
         relay.swallows_begin = True
@@ -74,6 +74,6 @@ def test_the_begin_before_a_take_has_a_deadline(relay: Relay, name: str, caplog:
 
 def test_install_notices_a_silent_connection(relay: Relay) -> None:
     relay.swallows_begin = True
-    script = patch("sequential_inbox._install.files", lambda _: INBOX_SQL.parent)  # only a built package has the file
-    with script, connect() as db, patch("sequential_inbox._deadline.PROMPT_SECONDS", 0), raises(OperationalError):
+    script = patch("sequential_inbox._inbox.install.files", lambda _: INBOX_SQL.parent)  # only a built package has the file
+    with script, connect() as db, patch("sequential_inbox._inbox.deadline.PROMPT_SECONDS", 0), raises(OperationalError):
         install(db)

@@ -92,6 +92,6 @@ def test_a_worker_finishes_a_search_after_its_time(stack: Stack) -> None:
     consumer, stop = stack.bulk_consumer("plain", handle, lease=NEVER), threading.Event()
     for it in messages():
         consumer.put(it)
-    with patch("sequential_inbox._workers.SHARE_SECONDS", -1):
+    with patch("sequential_inbox._workers.workers.SHARE_SECONDS", -1):
         consumer.work(1, stop)
     assert calls == [4, 1, 1, 1, 1]

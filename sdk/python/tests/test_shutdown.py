@@ -10,7 +10,7 @@ from unittest.mock import patch
 import psycopg2
 from pytest import fixture, mark
 from sequential_inbox import Message
-from sequential_inbox._workers import Workers
+from sequential_inbox._workers.workers import Workers
 
 from stacks import settled, started
 from support import NEVER, execute, ledger, sessions, value

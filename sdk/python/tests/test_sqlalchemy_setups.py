@@ -7,7 +7,7 @@ from typing import Any
 from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox import sqlalchemy as inbox
-from sequential_inbox._sessions import check_private_members
+from sequential_inbox._processing.sessions import check_private_members
 from sqlalchemy import __version__, create_engine, event, table, text
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import async_sessionmaker

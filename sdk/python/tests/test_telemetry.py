@@ -240,7 +240,7 @@ def test_the_kafka_loop_counts_errors_while_logins_are_refused(sdk: Sdk, name: s
             raise ConnectionRefusedError
 
     (topic := Topic()).send("a")
-    with started(name, size=4) as stack, patch("sequential_inbox._kafka.dispatch.REPEAT_SECONDS", 0.01):
+    with started(name, size=4) as stack, patch("sequential_inbox._scheduler.dispatcher.REPEAT_SECONDS", 0.01):
         event.listen(getattr(stack.source, "sync_engine", stack.source), "do_connect", connect)
         topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), lambda: stack.until(ledger))
     assert set(sdk.counts()) == {"error", "processed"} and ("a", "error", "ConnectionRefusedError") in sdk.outcomes()

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from pytest import mark
-from sequential_inbox._trickle import Flow, Trickle
+from sequential_inbox._workers.trickle import Flow, Trickle
 
 HOUR = 3600
 

@@ -8,7 +8,7 @@ from typing import Any
 if sys.argv[1] == "ddtrace":
     import_module("ddtrace").patch(psycopg=True, asyncpg=True, sqlalchemy=True, django=True)
 elif sys.argv[1] == "opentelemetry":
-    import_module("sequential_inbox._telemetry")  # an application may set up its SDK after the import
+    import_module("sequential_inbox._processing.telemetry")  # an application may set up its SDK after the import
     sdk, export = import_module("opentelemetry.sdk.trace"), import_module("opentelemetry.sdk.trace.export")
     provider = sdk.TracerProvider()
     exporter = export.ConsoleSpanExporter(formatter=lambda it: it.to_json(None) + "\n")

@@ -3,7 +3,7 @@
 The log shows these fixed texts, because the server's own message can quote a payload.
 """
 
-from .._errors import noted_record
+from .._inbox.errors import noted_record
 
 # The clients for the other languages have the same list.
 ADVICE = {

@@ -5,9 +5,9 @@ import math
 import time
 from collections.abc import Callable
 
-from .._workers import TICK_SECONDS
-from .dispatch import Dispatcher
-from .identity import place
+from .._scheduler.dispatcher import Dispatcher
+from .._workers.workers import TICK_SECONDS
+from .identify import place
 from .offsets import Offsets
 
 # The loop's last poll can exceed these.

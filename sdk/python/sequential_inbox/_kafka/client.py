@@ -6,7 +6,7 @@ import operator
 import time
 from typing import Any, NamedTuple
 
-from .._message import Message
+from .._inbox.message import Message
 from .library_log import LibraryLog
 from .offsets import Offsets, Ticket
 from .settings import addresses

@@ -11,10 +11,10 @@ the first poll that has a new message. If the culprit comes later still, each fu
 import logging
 from typing import Any
 
-from .._consumers import AnyStyle
-from .._errors import kind_and_stack, note_record
-from .._message import Message, Outcome
-from .identity import place
+from .._consumer import AnyStyle
+from .._inbox.errors import kind_and_stack, note_record
+from .._inbox.message import Message, Outcome
+from .identify import place
 
 SUFFIX = ": starts"
 MAX_NAME_BYTES = 512  # of a consumer. An id can have twice as many, which leaves room for the record.

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple, TypeVar
 
-from .._consumers import AnyStyle
+from .._consumer import AnyStyle
 
 T = TypeVar("T")
 

@@ -1,0 +1,1 @@
+"""The thin client: the SQL calls, their transactions and deadlines, and the drivers. It knows no handler."""

@@ -1,0 +1,214 @@
+"""Calls the inbox's SQL functions."""
+
+import json
+import time
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from functools import lru_cache
+from typing import Any
+
+from .errors import (
+    READ_ONLY,
+    ForeignTransaction,
+    as_ascii,
+    decision,
+    describe,
+    has_outdated_library,
+    is_lost,
+    lacks_character,
+    sqlstate,
+)
+from .isolation import Isolation
+from .message import Message, Outcome, Permanent
+from .patience import Patience
+from .transaction import Arguments, Transaction, Transactions
+from .values import as_text
+
+MAX_REPEATS = 20
+MAX_READ_ONLY_REPEATS = 4  # new connections may be read-only too
+REPEAT_SECONDS = 30
+
+# A poll fetches a text payload only as text, because its bytes would add twice its size, in hexadecimal. With a client
+# encoding other than UTF-8, it fetches only the bytes, because one character that the driver cannot read would fail the
+# whole poll.
+TEXT = "CASE WHEN pg_client_encoding() = 'UTF8' THEN payload_text END"
+# A database in SQL_ASCII keeps any bytes that a client has sent, and converting those would fail the whole poll too.
+POLLED_HEADERS = """convert_to(CAST(headers AS text),
+    CASE WHEN getdatabaseencoding() = 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END)"""
+POLLED = f"""id, context, nullif(payload, convert_to({TEXT}, 'UTF8')), {TEXT}, type, "position", message_key,
+    {POLLED_HEADERS}, attempts, alone, message_id"""
+# Headers travel as bytes in both directions: the client encoding can lack a character, and SQL_ASCII refuses JSON's escapes.
+HEADERS = "CAST(convert_from(%(headers)s, 'UTF8') AS jsonb)"
+HEADERS_ARRAY = "ARRAY(SELECT CAST(convert_from(it, 'UTF8') AS jsonb) FROM unnest(CAST(%(headers)s AS bytea[])) AS it)"
+# The isolation level for recording a failure. At a stricter one, recording a conflict could fail with another conflict.
+RECORDING: Isolation = "read committed"
+LOCAL_COMMIT = "set_config('synchronous_commit', 'local', true)"  # a lease need not wait for the synchronous standby
+# Giving a message back waits only briefly for its lock, because another process may be running the message.
+GIVE_BACK = f"{LOCAL_COMMIT}, set_config('lock_timeout', '250ms', true)"
+# The settings of a batch (W36). Without the lock_timeout, batches that update the same rows would stall for a second at
+# each deadlock. The idle timeout frees a handler that waits, on another connection, for a lock of its own batch.
+BATCH_LIMITS = """current_setting('lock_timeout'), set_config('lock_timeout', '20ms', true),
+    CASE WHEN CAST(current_setting('idle_in_transaction_session_timeout') AS interval) NOT BETWEEN '1ms' AND '2s'
+    THEN set_config('idle_in_transaction_session_timeout', '2s', true) END"""
+# For a driver that cannot cancel: if we abandon a call at its deadline, this lock_timeout ends its wait in the server. The
+# usual value is restored after the call, so that the handler does not inherit ours.
+LIMITED_WAIT = """, set_config('lock_timeout', usual, true) FROM (SELECT current_setting('lock_timeout') AS usual,
+    CASE WHEN CAST(current_setting('lock_timeout') AS interval) NOT BETWEEN '1ms' AND '{0:.0f}s'
+    THEN set_config('lock_timeout', '{0:.0f}s', true) END) AS settings"""
+LONGEST_LOCK_SECONDS = 2**31 // 1000
+
+
+class Inbox(Transactions):
+    schema: str
+    max_attempts: int
+    backoff: timedelta
+
+    def __post_init__(self) -> None:
+        self._poll_patience, self._call_patience = Patience(), Patience()
+
+    @abstractmethod
+    async def _execute_within(self, within: object, sql: str, values: Arguments) -> None:
+        """Runs a statement on the caller's connection or session, after checking its type."""
+
+    async def _take(self, transaction: Transaction, arguments: Arguments) -> bool:
+        return bool((await self._call(transaction, "inbox_take", arguments))[0])
+
+    async def _take_batch(self, transaction: Transaction, arrays: Arguments) -> tuple[list[bool], str]:
+        """Returns which messages may run, and the lock_timeout that the batch's own has replaced."""
+        # In a test's transaction, the settings would outlast the batch, and the idle timeout could end the test's session.
+        settings = BATCH_LIMITS if transaction.is_outermost else "current_setting('lock_timeout')"
+        taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, settings)
+        return taken, lock_timeout
+
+    async def _take_list(self, transaction: Transaction, arrays: Arguments) -> list[bool]:
+        return list((await self._call(transaction, "inbox_take_batch", arrays))[0])
+
+    async def _done(self, transaction: Transaction, lock_timeout: str = "") -> None:
+        """Tells the inbox that the handlers have succeeded.
+
+        A batch passes the session's own lock_timeout, to restore it for the COMMIT, which runs the handlers' deferred
+        triggers.
+        """
+        setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
+        await self._query(transaction, f"SELECT {setting}{function_call(self.schema, 'inbox_done')}", None)
+
+    async def _put_within(self, within: object, arguments: Arguments) -> None:
+        arguments = {"consumer": self.name, **arguments}
+        await self._execute_within(within, f"SELECT {self._function('inbox_put', arguments)}", arguments)
+
+    async def _put_alone(self, arguments: Arguments) -> bool:
+        return bool(await self._insist("inbox_put", arguments))
+
+    async def _count_twice(self, name: str, ids: list[str]) -> list[bool]:
+        """Counts each id, and returns whether it had been counted twice before. The counts are claims, so they expire."""
+        claim = f"{quoted(self.schema)}.inbox_claim(%(name)s, it.id || ' ' || "
+        sql = f"""SELECT CASE WHEN {claim}'1') THEN false ELSE NOT {claim}'2') END
+            FROM unnest(CAST(%(ids)s AS text[])) AS it (id) WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"""
+        async with self._transaction(self._deadline(), RECORDING, is_local=True) as transaction:
+            rows = await self._query(transaction, sql, {"name": name, "ids": ids})
+        return [it for [it] in rows]
+
+    async def _lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
+        """Polls for due messages. `accept` runs before their leases are committed, and can raise to roll them back."""
+        policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
+        arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
+        # The subquery runs first, whatever the poll returns.
+        sql = f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
+        async with self._transaction(self._deadline(), is_local=True) as transaction:
+            rows = await self._query(transaction, sql, arguments, self._poll_patience)
+            if rows and accept:
+                accept()
+        return [to_message(*it) for it in rows]
+
+    async def _give_back(self, arguments: Arguments) -> bool:
+        """Ends the lease of a polled message that has not run. Returns false if the inbox has ignored the call."""
+        return bool(await self._insist("inbox_postpone", {**arguments, "delay": timedelta(0)}, GIVE_BACK) != "ignored")
+
+    async def _record_failure(self, arguments: Arguments, error: BaseException) -> Outcome:
+        is_permanent = isinstance(decision(error), Permanent)
+        arguments = {
+            **arguments,
+            "max_attempts": 1 if is_permanent else self.max_attempts,
+            "backoff": self.backoff,
+            # The inbox would retry a conflict's SQLSTATE, even at the last attempt.
+            "sqlstate": None if is_permanent else sqlstate(error),
+        }
+        text = describe(error)
+        try:
+            result = await self._commit("inbox_record_failure", {**arguments, "error": text})
+        except Exception as refusal:
+            if not lacks_character(refusal):
+                raise
+            result = await self._commit("inbox_record_failure", {**arguments, "error": as_ascii(text)})
+        return to_outcome(result, "retry")
+
+    async def _postpone(self, arguments: Arguments, delay: timedelta) -> Outcome:
+        return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}), "postponed")
+
+    async def _commit(self, function: str, arguments: Arguments) -> Any:
+        async with self._transaction(self._deadline(), RECORDING) as transaction:
+            return (await self._call(transaction, function, arguments))[0]
+
+    async def _insist(self, function: str, arguments: Arguments, settings: str = "") -> Any:
+        """Commits an idempotent call, on another connection if the pool's is dead, silent, demoted or outdated (W29)."""
+        repeats, refusals, end = 0, 0, time.monotonic() + REPEAT_SECONDS
+        is_give_back = settings == GIVE_BACK
+        while True:
+            deadline = self._deadline()
+            try:
+                async with self._transaction(deadline, RECORDING if is_give_back else None, is_give_back) as transaction:
+                    return (await self._call(transaction, function, arguments, settings))[0]
+            except ForeignTransaction:
+                raise
+            except Exception as error:
+                repeats, refusals = repeats + 1, refusals + (is_refused := sqlstate(error) == READ_ONLY)
+                is_replaced = (deadline.has_connected and is_lost(error)) or has_outdated_library(error)
+                has_hope = refusals <= MAX_READ_ONLY_REPEATS if is_refused else is_replaced
+                if not has_hope or repeats > MAX_REPEATS or time.monotonic() > end:
+                    raise
+
+    async def _call(self, transaction: Transaction, function: str, arguments: Arguments, settings: str = "") -> Sequence[Any]:
+        """Returns the result, followed by the values of `settings`, a select list that is evaluated before the call."""
+        arguments = {"consumer": self.name, **arguments}
+        source = f", * FROM (SELECT {settings}) AS settings" if settings else ""
+        if not settings and not transaction.driver.can_cancel:  # all settings have a short lock_timeout
+            source = LIMITED_WAIT.format(min(self._call_patience.seconds(self.lease) + 2, LONGEST_LOCK_SECONDS))
+        patience = None if LOCAL_COMMIT in settings else self._call_patience
+        return (await self._query(transaction, f"SELECT {self._function(function, arguments)}{source}", arguments, patience))[0]
+
+    def _function(self, function: str, arguments: Arguments) -> str:
+        """Leaves out each NULL that is the default, because a parameter costs the driver more than its bytes."""
+        names = [name for name, it in arguments.items() if it is not None or name in ("id", "payload")]
+        return function_call(self.schema, function, *names)
+
+
+@lru_cache(maxsize=1024)
+def function_call(schema: str, function: str, *names: str) -> str:
+    placeholders = {name: f"%({name})s" for name in names}
+    if "headers" in names:
+        placeholders["headers"] = HEADERS_ARRAY if "ids" in names else HEADERS
+    return f"{quoted(schema)}.{function}(" + ", ".join(f'"{name}" => {it}' for name, it in placeholders.items()) + ")"
+
+
+def quoted(name: str) -> str:
+    """Quotes an identifier for a statement that has placeholders."""
+    return '"' + name.replace('"', '""').replace("%", "%%") + '"'
+
+
+def to_message(
+    id: str, context: str, payload: Any, text: str | None, type: str, position: int, key: Any, headers: Any, *state: Any
+) -> Message:
+    """Takes a row with the columns in POLLED. psycopg2 returns bytea as a memoryview."""
+    payload, key, headers = (None if it is None else bytes(it) for it in (payload, key, headers))
+    if payload is None and text is not None:
+        payload = text.encode()
+    elif payload is not None and text is None:
+        text = as_text(payload)
+    headers = headers and json.loads(as_text(headers) or headers.decode("latin-1"))
+    return Message(id, context, payload, text, type, position, key, headers, *state)
+
+
+def to_outcome(result: str, if_retry: Outcome) -> Outcome:
+    outcomes: dict[str, Outcome] = {"retry": if_retry, "dead_letter": "dead_letter", "ignored": "not_taken"}
+    return outcomes[result]

@@ -1,0 +1,157 @@
+"""The Driver for psycopg 3, blocking or async."""
+
+import asyncio
+import selectors
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from typing import Any
+
+from psycopg import AsyncConnection, Connection, Error, OperationalError
+from psycopg.abc import PQGen
+from psycopg.errors import error_from_result
+from psycopg.pq import ConnStatus, ExecStatus, PollingStatus, TransactionStatus
+from psycopg.pq.abc import PGcancelConn, PGresult
+
+from ..isolation import Isolation
+from .base import CANCEL_SECONDS, shut_down
+
+LOCK_SECONDS = 1
+NO_TRANSACTION = TransactionStatus.IDLE, TransactionStatus.UNKNOWN
+READY = TransactionStatus.IDLE, TransactionStatus.INTRANS
+
+
+class Psycopg:
+    can_cancel = True
+
+    def __init__(self, db: Connection[Any] | AsyncConnection[Any]) -> None:
+        self.db = db
+
+    def beginning_at(self, isolation: Isolation | None) -> AbstractContextManager[None]:
+        """Makes a BEGIN within the block set this isolation level.
+
+        psycopg's public isolation_level is of no use here, because we could not reset it before the callbacks that follow
+        the commit.
+        """
+        return self.beginning_with(f"BEGIN ISOLATION LEVEL {isolation}") if isolation else nullcontext()
+
+    @contextmanager
+    def beginning_with(self, statement: str) -> Iterator[None]:
+        own, self.db._begin_statement = self.db._begin_statement, statement.encode()
+        try:
+            yield
+        finally:
+            self.db._begin_statement = own
+
+    @contextmanager
+    def waiting_in_libpq(self) -> Iterator[None]:
+        """Makes psycopg run its commands within the block, such as BEGIN and COMMIT, with one blocking call of libpq.
+
+        Its own way gives up the GIL about eight times for each. With 16 busy threads, each time costs a switch to another
+        thread, and those switches take more time than the rest of the client. A cut still ends the wait.
+        """
+        db, usual = self.db, self.db._exec_command
+
+        def exec_command(command: Any, *arguments: Any, **options: Any) -> PQGen[PGresult | None]:
+            is_busy = db._pipeline or db.pgconn.transaction_status not in READY  # libpq would end a COPY in silence
+            if is_busy or arguments or options or not isinstance(command, bytes):
+                return (yield from usual(command, *arguments, **options))
+            result = db.pgconn.exec_(command)
+            if db.pgconn.status != ConnStatus.OK:
+                raise OperationalError(db.pgconn.error_message.decode(errors="replace"))
+            if result.status == ExecStatus.FATAL_ERROR:
+                raise error_from_result(result, db.info.encoding)
+            return result
+
+        setattr(db, "_exec_command", exec_command)  # noqa: B010
+        try:
+            yield
+        finally:
+            del db._exec_command
+
+    async def begin(self, isolation: Isolation | None) -> None:
+        with suppress(Error), self.beginning_at(isolation):
+            await self.run(self.db._start_query())
+
+    def can_commit(self) -> bool:
+        return self.is_intact() and not self.db._num_transactions  # psycopg's count of open transaction() blocks
+
+    async def send_rollback(self) -> None:
+        await self.send(b"ROLLBACK")
+
+    async def send(self, command: bytes) -> None:
+        await self.run(self.db._exec_command(command))
+
+    async def run(self, operation: PQGen[object]) -> None:
+        if isinstance(self.db, Connection):
+            with self.db.lock:
+                self.db.wait(operation)
+        else:
+            async with self.db.lock:
+                await self.db.wait(operation)
+
+    def in_transaction(self) -> bool:
+        return self.db.pgconn.transaction_status not in NO_TRANSACTION
+
+    def is_intact(self) -> bool:
+        return self.db.pgconn.transaction_status == TransactionStatus.INTRANS
+
+    def cut(self, cancels: bool) -> None:
+        request = None
+        with suppress(Error):  # libpq before version 17 has no cancel that does not block
+            request = self.db.pgconn.cancel_conn() if cancels else None
+        shut_down(self.db.fileno())
+        if request is not None:
+            threading.Thread(target=send_cancel, args=[request], daemon=True).start()
+
+    def forbid_cancel(self) -> Callable[[], None]:
+        interruptions: list[BaseException] = []
+
+        def close(**_: object) -> None:
+            """psycopg calls it while it handles the interruption."""
+            interruptions.append(sys.exception() or KeyboardInterrupt())
+            self.db.pgconn.finish()
+            raise interruptions[0]
+
+        def allow_cancel() -> None:
+            del self.db.cancel_safe
+            if interruptions:  # Django replaces it by an error of the closed connection
+                raise interruptions.pop()
+
+        setattr(self.db, "cancel_safe", close)  # noqa: B010
+        return allow_cancel
+
+    async def disconnect(self) -> None:
+        db = self.db
+        with suppress(Error):  # without a cancel, the server would notice the closed socket only after the statement
+            if isinstance(db, Connection):
+                db.cancel_safe(timeout=CANCEL_SECONDS)
+            else:
+                await db.cancel_safe(timeout=CANCEL_SECONDS)
+        with suppress(Error):
+            shut_down(db.fileno())
+        # Wait until other threads or tasks have left libpq, before we free its memory. The wait is limited, because a
+        # handler that hangs in a COPY block keeps the lock, although it is not in libpq.
+        if isinstance(db, Connection):
+            if db.lock.acquire(timeout=LOCK_SECONDS):
+                db.lock.release()
+        else:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOCK_SECONDS), db.lock:
+                    pass
+        db.pgconn.finish()
+
+
+def send_cancel(request: PGcancelConn) -> None:
+    """Sends a cancel request. Connection.cancel_safe() would need the connection, which its owner is about to close."""
+    events = {PollingStatus.READING: selectors.EVENT_READ, PollingStatus.WRITING: selectors.EVENT_WRITE}
+    with suppress(Error, OSError):
+        request.start()
+        status = PollingStatus.WRITING
+        while status in events:
+            with selectors.DefaultSelector() as selector:
+                selector.register(request.socket, events[status])
+                if not selector.select(CANCEL_SECONDS):
+                    return
+            status = PollingStatus(request.poll())

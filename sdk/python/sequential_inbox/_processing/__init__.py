@@ -1,0 +1,1 @@
+"""Runs the handler in one transaction: for a message, a batch or a list."""

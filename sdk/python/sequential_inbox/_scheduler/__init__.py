@@ -1,0 +1,1 @@
+"""Decides which messages run side by side. It knows no broker."""

@@ -1,0 +1,1 @@
+"""Runs the messages that the inbox has stored."""

@@ -1,0 +1,33 @@
+"""Each part of the package imports only those before it."""
+
+import ast
+from importlib.util import resolve_name
+from pathlib import Path
+
+import sequential_inbox
+
+ORDER = [
+    "_inbox", "_processing", "_workers", "_scheduler", "_consumer", "_psycopg", "django", "sqlalchemy",
+    "_kafka", "kafka", "cloudevents", "__init__",
+]
+
+
+def imported_parts(file: Path, package: str) -> set[str]:
+    names = set()
+    for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        if isinstance(node, ast.Import):
+            names |= {it.name for it in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
+            names |= {f"{module}.{it.name}" for it in node.names}
+    return {it.split(".")[1] for it in names if it.startswith("sequential_inbox.")}
+
+
+def test_no_import_runs_against_the_layout() -> None:
+    root = Path(sequential_inbox.__file__).parent
+    imports = set()
+    for file in root.rglob("*.py"):
+        path = file.relative_to(root.parent).with_suffix("")
+        imports |= {(path.parts[1], it) for it in imported_parts(file, ".".join(path.parts[:-1]))}
+    assert ("_kafka", "_scheduler") in imports
+    assert {(part, used) for part, used in imports if ORDER.index(used) > ORDER.index(part)} == set()
