@@ -116,16 +116,18 @@ def test_a_worker_runs_the_handler_in_the_thread_of_its_transaction(timeout: tim
 
 
 @mark.parametrize(("fault", "text"), [
-    ("SET LOCAL idle_in_transaction_session_timeout = 1", "idle-in-transaction timeout"),
+    (None, "due to administrator command"),
     ("INSERT INTO once VALUES (1), (1)", "UniqueViolation"),
 ])
-def test_a_worker_records_why_the_end_of_its_transaction_has_failed(fault: str, text: str) -> None:
+def test_a_worker_records_why_the_end_of_its_transaction_has_failed(fault: str | None, text: str) -> None:
     """Our threads send these statements in a way of their own."""
 
     async def handle(db: Any, message: Message) -> None:
         stop.set()
-        db.execute(fault)
-        until(lambda: "idle" not in fault or not sessions(f"pid = {db.info.backend_pid}"))
+        if fault:
+            db.execute(fault)
+        else:
+            assert value(f"SELECT pg_terminate_backend({db.info.backend_pid}, {PATIENCE * 1000})")
 
     execute("CREATE TABLE IF NOT EXISTS once (number int UNIQUE INITIALLY DEFERRED)")
     with started("pool", size=2) as stack:
