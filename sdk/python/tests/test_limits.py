@@ -17,7 +17,7 @@ from pytest import fixture, mark, raises
 from sequential_inbox import Message
 
 from stacks import NAMES, started
-from support import HAS_PSYCOPG, NEVER, PATIENCE, execute, last_error, ledger, sessions, until, value
+from support import HAS_PSYCOPG, NEVER, PATIENCE, last_error, ledger, sessions, until, value
 from topics import Topic
 
 BLOCKING = [it for it in NAMES if "async" not in it]
@@ -117,7 +117,7 @@ def test_a_worker_runs_the_handler_in_the_thread_of_its_transaction(timeout: tim
 
 @mark.parametrize(("fault", "text"), [
     (None, "due to administrator command"),
-    ("INSERT INTO once VALUES (1), (1)", "UniqueViolation"),
+    ("CREATE TEMP TABLE once (number int UNIQUE INITIALLY DEFERRED); INSERT INTO once VALUES (1), (1)", "UniqueViolation"),
 ])
 def test_a_worker_records_why_the_end_of_its_transaction_has_failed(fault: str | None, text: str) -> None:
     """Our threads send these statements in a way of their own."""
@@ -129,7 +129,6 @@ def test_a_worker_records_why_the_end_of_its_transaction_has_failed(fault: str |
         else:
             assert value(f"SELECT pg_terminate_backend({db.info.backend_pid}, {PATIENCE * 1000})")
 
-    execute("CREATE TABLE IF NOT EXISTS once (number int UNIQUE INITIALLY DEFERRED)")
     with started("pool", size=2) as stack:
         consumer, stop = stack.consumer("plain", handle), threading.Event()
         consumer.put(Message("m"))
