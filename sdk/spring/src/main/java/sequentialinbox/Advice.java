@@ -19,8 +19,8 @@ final class Advice {
     /** Returns the end of a line for the log, which can be empty. */
     static String about(Throwable error) {
         if (error instanceof OtherTenant) return ": " + error.getMessage();
+        if (Errors.lacksSequence(error)) return ": declare the consumer's sequence, or drop the context with Message.unordered";
         return switch (Errors.sqlstate(error).orElse("")) {
-            case Errors.UNDECLARED -> ": declare the consumer's sequence, or drop the context with Message.unordered";
             case "22023" -> ": check whether the message's type belongs to another sequence";
             case "3F000", "42883", "42P01" -> ": install or upgrade the inbox, or correct its schema";
             case "42501" -> ": call inbox_grant(role, 'consumer'), and check CONNECT and row-level security";

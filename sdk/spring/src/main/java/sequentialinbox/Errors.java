@@ -20,8 +20,8 @@ final class Errors {
     static final String READ_ONLY = "25006";
     static final String DISK_FULL = "53100";
     static final String ISOLATION_IS_FIXED = "25001";
-    static final String UNDECLARED = "42704";
 
+    private static final String UNDECLARED = "42704";
     private static final int MOST_FRAMES = 50;
     private static final Set<String> OPTIMISTIC_LOCKS = Set.of(
         "jakarta.persistence.OptimisticLockException",
@@ -114,6 +114,15 @@ final class Errors {
     static boolean isRefused(Throwable error) {
         return sqlstate(error).filter(it -> it.equals(READ_ONLY) || it.startsWith("53")).isPresent()
             || error instanceof CommitTrials.CommitWaits || hasOutdatedLibrary(error);
+    }
+
+    /**
+     * Whether the inbox has refused a message, because its consumer has no declared sequence. The SQLSTATE alone does not
+     * show that: a hook of the application gets it too, for example for a missing role or setting.
+     */
+    static boolean lacksSequence(Throwable error) {
+        return hasSqlstate(error, UNDECLARED)
+            && chain(error).stream().anyMatch(it -> it instanceof SQLException && it.toString().contains("is not declared"));
     }
 
     /** Whether the inbox has refused the message itself, so that no redelivery can help. */

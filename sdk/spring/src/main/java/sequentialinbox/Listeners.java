@@ -92,7 +92,7 @@ final class Listeners {
                 } catch (RuntimeException error) {
                     var reason = "message " + id + " is not stored after " + Errors.describe(error);
                     if (isKafkaListener()) {
-                        if (Errors.hasSqlstate(error, Errors.UNDECLARED)) throw new Stop(reason + Advice.about(error), null);
+                        if (Errors.lacksSequence(error)) throw new Stop(reason + Advice.about(error), null);
                         if (isStopping || isInterrupted) throw Stop.ofWrongFactory(reason, null);
                     } else if (isClosed || !isRabbitListener()) {
                         // While RabbitMQ's channel is open, nothing is safe to throw: Spring Boot's retry rejects the

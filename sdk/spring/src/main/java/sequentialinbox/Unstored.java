@@ -74,7 +74,7 @@ final class Unstored {
 
     /** Whether the inbox has refused a message with a context, because its consumer has no declared sequence. */
     static boolean lacksSequence(Throwable error) {
-        return Errors.chain(error).stream().anyMatch(it -> THROWN.containsKey(it) && Errors.hasSqlstate(it, Errors.UNDECLARED));
+        return Errors.chain(error).stream().anyMatch(it -> THROWN.containsKey(it) && Errors.lacksSequence(it));
     }
 
     /** Returns the end of a line for the log. It is empty for a listener's own SQL, which the advice would not fit. */

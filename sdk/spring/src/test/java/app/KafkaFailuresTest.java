@@ -3,10 +3,13 @@ package app;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import java.sql.Connection;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 import org.apache.kafka.clients.consumer.NoOffsetForPartitionException;
 import org.apache.kafka.clients.consumer.OffsetOutOfRangeException;
@@ -23,9 +26,13 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
+import org.springframework.beans.factory.support.DefaultListableBeanFactory;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.MessageListener;
+import sequentialinbox.Inbox;
 import sequentialinbox.Inbox.Message;
 
 /** After an error, a listener either reads on without a gap, or the health indicator is down. */
@@ -134,6 +141,33 @@ class KafkaFailuresTest extends WithApplication {
         kafka.awaitCommit(TOPIC, 1);
         kafka.send(TOPIC, "b");
         assertReads(0L, 1L);
+    }
+
+    /** The error has the same SQLSTATE as an undeclared sequence, which stops the container. */
+    @Test
+    void itReadsOnAfterAHookOfTheDataSourceHasMissedAnObject() throws InterruptedException {
+        var isMissing = new AtomicBoolean();
+        var source = new DelegatingDataSource(database.dataSource()) {
+            @Override
+            public Connection getConnection() throws SQLException {
+                if (isMissing.get()) throw new SQLException("type \"tenant\" does not exist", "42704");
+                return super.getConnection();
+            }
+        };
+        var own = new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
+        var consumer = own.consumer("hooked", message -> {});
+        isMissing.set(true);
+        listen(record -> {
+            try {
+                consumer.process(Message.unordered(record));
+            } finally {
+                isMissing.set(false);
+            }
+            offsets.add(record.offset());
+        });
+        kafka.send(TOPIC, "a");
+        container.start();
+        assertReads(0L);
     }
 
     static Stream<RuntimeException> fatalErrors() {
