@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Any
 
 from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises
-from sequential_inbox import Message
+from sequential_inbox import Message, Permanent
 from sequential_inbox import sqlalchemy as inbox
 from sequential_inbox._processing.sessions import check_private_members
 from sqlalchemy import __version__, create_engine, event, table, text
@@ -175,3 +175,21 @@ def test_a_handler_gets_the_isolation_level_that_it_asks_its_session_for(stack: 
     consumer = (stack.bulk_consumer if way == "list" else stack.consumer)("plain", handle, batch_size=1 if way == "single" else 4)
     assert stack.run(consumer.process_batch(messages())) == ["processed"] * 4
     assert (ledger(), transactions()) == (["serializable"] * 4, 1 if way == "list" else 4)
+
+
+@mark.parametrize("way", ["single", "batch", "list"])
+def test_only_the_call_that_asks_for_an_isolation_level_gets_it(stack: Stack, way: str) -> None:
+    """The call that asks then fails, so that a list is split into parts for which the handler does not ask."""
+
+    async def handle(session: Any, given: Any) -> None:
+        for message in given if way == "list" else [given]:
+            if message.id == "asks":
+                await settled(session.connection(execution_options={"isolation_level": "SERIALIZABLE"}))
+                raise Permanent("sold out")
+            await stack.book(session, Message(await stack.execute(session, "SHOW transaction_isolation")))
+
+    consumer = (stack.bulk_consumer if way == "list" else stack.consumer)("plain", handle, batch_size=1 if way == "single" else 4)
+    outcomes = stack.run(consumer.process_batch([Message(it) for it in ("a", "asks", "b", "c")]))
+    assert outcomes == ["processed", "dead_letter", "processed", "processed"]
+    assert stack.run(consumer.process(Message("later"))) == "processed"
+    assert ledger() == ["read committed"] * 4

@@ -10,7 +10,8 @@ from itertools import compress
 from operator import attrgetter
 from typing import Any
 
-from .._inbox.errors import decision, is_conflict, log_text, sqlstate, stricter_isolation
+from .._inbox.errors import StricterIsolation, decision, is_conflict, log_text, sqlstate, stricter_isolation
+from .._inbox.isolation import Isolation
 from .._inbox.message import Message, Outcome
 from .batch_size import BatchSize
 from .batches import Batches, Single, arrays, within_payload_limit
@@ -56,11 +57,24 @@ class Lists(Batches):
         return group if len(group) > 1 else []
 
     async def run_together(self, group: list[Job]) -> list[Outcome]:
+        """Repeats the list if its handler asks for a stricter isolation level.
+
+        If it then fails, its parts begin at the consumer's level again. The handler may not ask for them, and if it takes a
+        lock and then reads, the stricter level would hide what the lock's last holder has committed.
+        """
+        isolation = self.consumer.isolation
+        while True:  # each round has a stricter level
+            try:
+                return await self.run_list(group, isolation)
+            except StricterIsolation as request:
+                isolation = request.level
+
+    async def run_list(self, group: list[Job], isolation: Isolation | None) -> list[Outcome]:
         consumer, messages = self.consumer, [it.message for it in group]
         span, deadline, stage = consumer._span(messages), consumer._deadline(), Stage.TAKE
         try:
             with span:
-                async with consumer._transaction(deadline, group[0].isolation) as transaction:
+                async with consumer._transaction(deadline, isolation) as transaction:
                     if any(taken := await consumer._take_list(transaction, arrays(group))):
                         stage = Stage.HANDLER
                         await consumer._handle_in_time(transaction, list(compress(messages, taken)), in_batch=False)
@@ -78,10 +92,8 @@ class Lists(Batches):
                 raise
             if isinstance(error, SystemExit):
                 self.exit = error
-            if level := stricter_isolation(error, group[0].isolation):
-                for it in group:
-                    it.isolation = level
-                return []
+            if level := stricter_isolation(error, isolation):
+                raise StricterIsolation(level) from error
             group[0].has_conflicted = is_conflict(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):

@@ -62,7 +62,7 @@ class Job:
     arguments: Arguments
     is_polled: bool  # the inbox already has a polled message's content, so `arguments` leaves it out (W17)
     runs_alone: bool  # needs a transaction of its own
-    isolation: Isolation | None  # the consumer's, or a stricter one that the handler has asked for
+    isolation: Isolation | None  # the consumer's, or a stricter one that the handler has asked for outside of a list
     variables: Variables | None  # the context variables that `identify` has set
     ends_part: bool = False  # is the last message of a part of a failed list, so the next list ends here
     hints: int = 0  # how often its lists were split only at the message that an error has named

@@ -278,6 +278,7 @@ final class HandlerTransaction implements TransactionSynchronization {
         transaction.flush();
         if (!isBatch()) return;
         leave();
+        if (tooWeak != null) throw tooWeak;
         if (suspension != null) throw suspension;
         // If the handler has rolled back, the next handlers would write in a new transaction, in which the inbox has
         // not taken their messages.

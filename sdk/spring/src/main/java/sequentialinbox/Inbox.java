@@ -309,7 +309,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
         /**
          * The isolation level of the handlers' transactions, by default the connection's own. If a
          * {@code @Transactional} method or a TransactionTemplate bean in a handler asks for a stricter one, that handler
-         * is rolled back and repeated, and the consumer keeps the stricter level.
+         * is rolled back and repeated at that level. Other messages do not get it.
          */
         public Consumer withIsolation(Isolation isolation) {
             return copy(it -> new Options(it.batchSize(), isolation, it.pollInterval(), it.shutdownTimeout()));

@@ -3,10 +3,8 @@ package sequentialinbox;
 import static sequentialinbox.Log.log;
 
 import java.time.Duration;
-import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.function.Function;
 import org.springframework.util.ReflectionUtils;
 import sequentialinbox.HandlerTransaction.Owner;
 import sequentialinbox.HandlerTransaction.Result;
@@ -32,8 +30,6 @@ final class Processor {
     private final Telemetry telemetry;
     private final Turns turns = new Turns();
     private final AtomicBoolean hasWarnedOfBatches = new AtomicBoolean();
-    /** The calls for the handlers' transactions, at the strictest isolation level that a handler has asked for. */
-    private volatile Calls strictest;
     private volatile long shortDelaysEndAt = Long.MIN_VALUE;
 
     Processor(Calls calls, Inbox.Handler handler, RunningHandlers running, Telemetry telemetry) {
@@ -41,7 +37,6 @@ final class Processor {
         this.handler = handler;
         this.running = running;
         this.telemetry = telemetry;
-        strictest = calls;
     }
 
     Calls calls() {
@@ -75,9 +70,9 @@ final class Processor {
     private Outcome process(Delivery delivery, Span span, Owner owner) {
         var startedAt = Time.now();
         var mayWait = Calls.isLarge(List.of(delivery));
-        var result = transact(List.of(delivery), List.of(span), owner, mayWait);
+        var result = transactAlone(delivery, span, owner, mayWait);
         if (!mayWait && result.taken().isEmpty() && Calls.hasUsedUpFirstTry(result.error(), startedAt)) {
-            result = transact(List.of(delivery), List.of(span), owner, true);
+            result = transactAlone(delivery, span, owner, true);
         }
         var isTaken = result.taken().contains(true);
         if (!result.hasFailed()) return isTaken ? Outcome.PROCESSED : Outcome.NOT_TAKEN;
@@ -103,7 +98,7 @@ final class Processor {
         var spans = deliveries.stream().map(it -> telemetry.span(calls.consumer(), it)).toList();
         Result result = null;
         try {
-            result = transact(deliveries, spans, owner, false);
+            result = transact(calls, deliveries, spans, owner, false);
             if (result.hasFailed() && log.isDebugEnabled()) {
                 log.debug("{}: the error of a batch was {}", calls.consumer(), Errors.texts(result.error()));
             }
@@ -121,40 +116,38 @@ final class Processor {
 
     void warnOfFailingBatches(Throwable error) {
         if (hasWarnedOfBatches.getAndSet(true)) return;
+        var canBeQuoted = error instanceof HandlerTransaction.Unfit || error instanceof IsolationRequests.TooWeak;
         log.warn("{}: batches keep failing, and are now seldom tried: {}", calls.consumer(),
-            error instanceof HandlerTransaction.Unfit ? error.getMessage() : Errors.describe(error));
+            canBeQuoted ? error.getMessage() : Errors.describe(error));
     }
 
-    private Result transact(List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
-        Function<Calls, Result> runWith = chosen -> {
-            var transaction = new HandlerTransaction(chosen, handler, running, deliveries, spans, mayWait);
-            // The application has not sized its threads for a level that the starter has chosen.
-            var isRaised = chosen.options().isolation() != calls.options().isolation();
-            return isRaised ? turns.run(() -> transaction.run(owner)) : transaction.run(owner);
-        };
-        var result = runWith.apply(strictest);
+    /**
+     * Runs one delivery, and repeats it if its handler asks for a stricter isolation level. No other call of the handler
+     * may get that level: one that takes a lock and then reads would miss what the lock's last holder has committed. A
+     * batch therefore only fails at such a request, and the message that has made it then comes here.
+     */
+    private Result transactAlone(Delivery delivery, Span span, Owner owner, boolean mayWait) {
+        var result = transact(calls, List.of(delivery), List.of(span), owner, mayWait);
         // Each round has a stricter level, and PostgreSQL has three.
         while (result.error() instanceof IsolationRequests.TooWeak request) {
-            result = runWith.apply(calls.at(request.asked));
+            // The application has not sized its threads for a level that the starter has chosen.
+            result = turns.run(() -> transact(calls.at(request.asked), List.of(delivery), List.of(span), owner, mayWait));
             if (result.taken().isEmpty() && Errors.hasSqlstate(result.error(), Errors.ISOLATION_IS_FIXED)) {
                 var error = new IllegalStateException("the DataSource begins each transaction with a query, so only it can"
                     + " set the isolation level", request);
-                return new Result(Collections.nCopies(deliveries.size(), true), false, error, HandlerTransaction.NOBODY, false);
+                return new Result(List.of(true), false, error, HandlerTransaction.NOBODY, false);
             }
-            if (!result.taken().isEmpty()) keepLevel(request);
         }
+        return result;
+    }
+
+    private Result transact(Calls atLevel, List<Delivery> deliveries, List<Span> spans, Owner owner, boolean mayWait) {
+        var result = new HandlerTransaction(atLevel, handler, running, deliveries, spans, mayWait).run(owner);
         if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
                 calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
         }
         return result;
-    }
-
-    /** Spares the consumer's later handlers a call that is rolled back. */
-    private synchronized void keepLevel(IsolationRequests.TooWeak request) {
-        if (strictest.options().isolation().value() >= request.asked.value()) return;
-        strictest = calls.at(request.asked);
-        log.info("{}: {}, which the consumer uses from now on", calls.consumer(), request.getMessage());
     }
 
     /**

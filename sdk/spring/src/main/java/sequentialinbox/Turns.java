@@ -7,9 +7,10 @@ import java.util.function.Supplier;
 import sequentialinbox.HandlerTransaction.Result;
 
 /**
- * Lets a consumer's transactions run one after the other for a while after a serialization failure. Handlers that
- * change the same row would otherwise keep failing each other, until an unlucky message is a dead letter. The wait for
- * a turn is short, so that neither a slow handler nor one that calls its own consumer can hold up the others for long.
+ * Lets the handlers that have asked for a stricter isolation level run one after the other for a while after a
+ * serialization failure. Those that change the same row would otherwise keep failing each other, until an unlucky message
+ * is a dead letter. The wait for a turn is short, so that neither a slow handler nor one that calls its own consumer can
+ * hold up the others for long.
  */
 final class Turns {
     private static final long AFTER_CONFLICT_MILLIS = 10_000;

@@ -8,12 +8,18 @@ import static sequentialinbox.Inbox.Outcome.RETRY;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.Collections;
 import java.util.List;
+import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Executors;
 import java.util.concurrent.FutureTask;
+import java.util.stream.IntStream;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
@@ -67,7 +73,7 @@ class IsolationRequestsTest extends WithApplication {
 
     @Override
     Object[] parts() {
-        return new Object[] {Managers.class, Service.class};
+        return new Object[] {Managers.class, Service.class, "spring.datasource.hikari.maximum-pool-size=8"};
     }
 
     @Test
@@ -82,6 +88,39 @@ class IsolationRequestsTest extends WithApplication {
         var template = app.getBean(TransactionTemplate.class);
         assertEquals("serializable", levelAfter("template", () -> template.executeWithoutResult(status -> {})));
         assertEquals("serializable", template.execute(status -> level()), "outside of a handler");
+    }
+
+    @ParameterizedTest
+    @ValueSource(ints = {1, 4})
+    void onlyTheMessageThatAsksGetsTheLevel(int batchSize) {
+        var consumer = inbox.consumer("mixed " + batchSize, message -> {
+            if (message.id().equals("asks")) app.getBean(Service.class).unnamed();
+            book(message.id() + ": " + level());
+        }).withBatchSize(batchSize);
+        assertEquals(Collections.nCopies(4, PROCESSED), consumer.processBatch(messages("a", "asks", "b", "c")));
+        assertEquals(PROCESSED, consumer.process(message("later")));
+        assertEquals(
+            List.of("a: read committed", "asks: serializable", "b: read committed", "c: read committed", "later: read committed"),
+            takeLedger());
+    }
+
+    @Test
+    void concurrentIncrementsAllCount() throws Exception {
+        jdbc.execute("CREATE TABLE counter AS SELECT 0 AS n");
+        var consumer = inbox.consumer("counting", AT_ONCE, message -> {
+            app.getBean(Service.class).unnamed();
+            jdbc.update("UPDATE counter SET n = ?", jdbc.queryForObject("SELECT n + 1 FROM counter, pg_sleep(0.05)", Integer.class));
+        }).work(4);
+        var calls = IntStream.range(0, 24).<Callable<Inbox.Outcome>>mapToObj(it -> () -> consumer.process(message("m" + it)));
+        var listeners = Executors.newFixedThreadPool(4);
+        try {
+            for (var call : listeners.invokeAll(calls.toList())) call.get();
+        } finally {
+            listeners.shutdown();
+        }
+        var unfinished = "SELECT count(*) FROM mail.inbox_messages WHERE name = 'counting' AND status <> 'dead'";
+        await(() -> jdbc.queryForObject(unfinished, Integer.class) == 0);
+        assertEquals(24, jdbc.queryForObject("SELECT n FROM counter", Integer.class));
     }
 
     @Test

@@ -107,7 +107,7 @@ class TransactionTest extends WithApplication {
         assertEquals("read committed", jdbc.queryForObject(level, String.class));
     }
 
-    /** Only the first message needs a second call of the handler, which catches the exception of the first one. */
+    /** Each message needs a second call of the handler, which catches the exception of the first one. */
     @Test
     void aMethodGetsItsIsolationLevelWithoutUsingAnAttempt() {
         var service = app.getBean(Service.class);
@@ -124,7 +124,7 @@ class TransactionTest extends WithApplication {
             }
         });
         assertEquals(List.of(PROCESSED, PROCESSED), consumer.processBatch(messages("a", "b")));
-        assertEquals(List.of("a0", "a0", "b0"), calls);
+        assertEquals(List.of("a0", "a0", "b0", "b0"), calls);
         assertEquals(List.of("before", "repeatable read", "before", "repeatable read"), takeLedger());
     }
 
