@@ -281,7 +281,10 @@ impl<P: Pool, T: Send + 'static> Dispatcher<P, T> {
 
 /// Returns whether the inbox has refused a message because its context has no declared sequence. No repeat cures that.
 pub(crate) fn lacks_sequence(error: &Error) -> bool {
-    error.of_inbox().and_then(Error::sqlstate) == Some("42704")
+    // The application's own hooks and policies can raise this SQLSTATE too.
+    error.of_inbox().is_some_and(|it| {
+        it.sqlstate() == Some("42704") && it.to_string().contains("is not declared")
+    })
 }
 
 fn arrival_of<T>((job, ticket): (Job<'static>, T)) -> Arrival<Job<'static>, T> {

@@ -42,7 +42,10 @@ export function noteRecord(error: unknown, headers: unknown): void {
 }
 
 /** Whether the inbox has refused a record's context, because the consumer has no sequence. No repeat can cure that. */
-export const lacksSequence = (error: unknown): boolean => records.has(Object(error)) && sqlstateOf(error) === "42704";
+export function lacksSequence(error: unknown): boolean {
+  // The application's own hooks and policies can raise this SQLSTATE too.
+  return records.has(Object(error)) && sqlstateOf(error) === "42704" && String(error).includes("is not declared");
+}
 
 export const notedRecord = (error: unknown): unknown => records.get(Object(error));
 
