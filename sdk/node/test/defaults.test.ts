@@ -97,6 +97,16 @@ test("a list is repeated whole at its handler's level", async () => {
   assert.deepEqual(await ledger(), ["repeatable read"]);
 });
 
+test("the parts of a failed list do not get the level for which the list has asked", async () => {
+  const consumer = billing(bulk(async (db, list) => {
+    if (!list.some((it) => it.id === "asks")) return bookLevel(db);
+    await askAndBookLevel(db);
+    throw new Error("sold out");
+  }));
+  assert.deepEqual(await consumer.processBatch(["a", "asks", "b"].map((id) => ({ id }))), ["processed", "retry", "processed"]);
+  assert.deepEqual(await ledger(), ["read committed", "read committed"]);
+});
+
 test("what a handler enters in an AsyncLocalStorage does not reach the next one of its batch", async (t) => {
   t.mock.method(performance, "now", () => 0);
   const [tenant, seen] = [new AsyncLocalStorage<unknown>(), [] as unknown[]];

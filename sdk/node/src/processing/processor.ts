@@ -244,8 +244,11 @@ export class Processor {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
       debugFailure(this.#settings, jobs.map((it) => it.message), error);
-      if (raiseIsolation(jobs, error)) return [];
-      for (const job of jobs) job.hasConflicted = isConflict(error);
+      if (raiseIsolation(jobs, error)) return this.#processList(jobs);
+      for (const job of jobs) {
+        job.hasConflicted = isConflict(error);
+        delete job.isolation; // the handler may not ask for it when it gets only a part of the list
+      }
       if (isBlameless(error, taken.length > 0)) splitAfterOutage(jobs);
       else splitAfterFailure(jobs, error);
       return [];
