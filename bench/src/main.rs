@@ -78,22 +78,10 @@ const AGED: [(&str, Benchmark); 6] = [
     ("sustained", sustained::table),
 ];
 
-/// The name of a former benchmark stands for the nearest one of today.
-fn current_name(name: &str) -> &str {
-    match name {
-        "claims" | "receive" | "orders" | "inbox.sql" => "single",
-        "batches" | "client" | "network" | "workers" => "guides",
-        "backlog" => "queue",
-        "rotation" => "growth",
-        "latency" => "sustained",
-        _ => name,
-    }
-}
-
 fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let names = Vec::from_iter(SEPARATE.iter().chain(&AGED).map(|(name, _)| *name));
-    let chosen = Vec::from_iter(options.only.iter().map(|name| current_name(name)));
+    let chosen = Vec::from_iter(options.only.iter().map(String::as_str));
     ensure!(
         chosen.iter().all(|name| names.contains(name)),
         "choose from: {}",
