@@ -33,6 +33,7 @@ mod question;
 mod rates;
 mod relative;
 mod rows;
+mod secret;
 mod selection;
 mod skip;
 mod submit;
@@ -76,8 +77,26 @@ async fn main() -> anyhow::Result<()> {
     let database = Arc::new(Database::new(&options)?);
     let listener = TcpListener::bind(&options.listen).await;
     let mut listener = listener.with_context(|| format!("cannot listen on {}", options.listen))?;
-    println!("http://{}", listener.local_addr()?);
-    let router = Router::new()
+    let (root, router) = match options.has_proxy() {
+        true => ("/".to_owned(), pages(options, database.clone())),
+        false => secret::hide(pages(options, database.clone()))?,
+    };
+    // A probe has neither a login nor the secret.
+    let router = router.route("/healthz", get(health::health).with_state(database));
+    println!("http://{}{root}", listener.local_addr()?);
+    let mut server = http1::Builder::new();
+    server
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT);
+    loop {
+        let stream = TokioIo::new(Listener::accept(&mut listener).await.0);
+        let service = TowerToHyperService::new(router.clone());
+        tokio::spawn(server.serve_connection(stream, service));
+    }
+}
+
+fn pages(options: Options, database: Arc<Database>) -> Router {
+    Router::new()
         .route("/", get(overview::overview).post(overview::overview))
         .route("/contexts", get(pages::search).post(pages::search))
         .route("/contexts/{id}", get(pages::context).post(pages::context))
@@ -97,22 +116,8 @@ async fn main() -> anyhow::Result<()> {
         )
         .layer(Extension(Trials::default()))
         .layer(DefaultBodyLimit::max(FORM))
-        .layer(from_fn_with_state(
-            (Arc::new(options), database.clone()),
-            protect,
-        ))
+        .layer(from_fn_with_state((Arc::new(options), database), protect))
         .layer(from_fn(relative_urls))
-        // The layers above do not apply to it.
-        .route("/healthz", get(health::health).with_state(database));
-    let mut server = http1::Builder::new();
-    server
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT);
-    loop {
-        let stream = TokioIo::new(Listener::accept(&mut listener).await.0);
-        let service = TowerToHyperService::new(router.clone());
-        tokio::spawn(server.serve_connection(stream, service));
-    }
 }
 
 fn file(content_type: &'static str, content: &'static str) -> MethodRouter {

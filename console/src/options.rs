@@ -28,12 +28,19 @@ pub(crate) struct Options {
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8420")]
     pub(crate) listen: String,
 
-    /// The host name in the browser, if it is not localhost or an IP address
+    /// The host name of a proxy with a login. The console then has no secret in its address
     #[arg(long, value_name = "NAME")]
     pub(crate) host: Option<String>,
 
     /// The header in which a proxy with a login names the user, for the log of actions. Requests without
-    /// it are refused
+    /// it are refused, and the console has no secret in its address
     #[arg(long, value_name = "NAME")]
     pub(crate) user_header: Option<HeaderName>,
+}
+
+impl Options {
+    /// Whether a proxy decides who may use the console.
+    pub(crate) fn has_proxy(&self) -> bool {
+        self.host.is_some() || self.user_header.is_some()
+    }
 }

@@ -49,9 +49,10 @@ echo "ok the console's unit is valid, and off"
 
 sql --output=/dev/null --command="SELECT inbox.inbox_record_failure('mailer', 'evt-7', payload_text => '{}',
     error => 'the mailbox is full', max_attempts => 1)"
-runuser -u nobody -- sequential-inbox-console --schema inbox &
+printed=$(mktemp)
+runuser -u nobody -- sequential-inbox-console --schema inbox >"$printed" &
 eventually 200 curl --silent --output /dev/null --write-out '%{http_code}' http://127.0.0.1:8420/healthz
-eventually 'the mailbox is full' curl --silent http://127.0.0.1:8420/
+eventually 'the mailbox is full' curl --silent "$(<"$printed")"
 addresses=$(ss --no-header --listening --tcp --numeric 'sport = 8420' | awk '{ print $4 }')
 [ "$addresses" = 127.0.0.1:8420 ] || fail "the console listens on $addresses"
 echo "ok the console shows a dead letter, on $addresses only"

@@ -68,7 +68,7 @@ fn long_errors_are_shortened() {
 #[test]
 fn half_a_request_does_not_keep_its_connection() {
     let console = Console::new(&shop(), &[]);
-    let mut stream = TcpStream::connect(console.host()).unwrap();
+    let mut stream = TcpStream::connect(&console.host).unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nHost: loc").unwrap();
     stream
         .set_read_timeout(Some(Duration::from_secs(30)))

@@ -48,7 +48,10 @@ fn cluster() -> &'static Cluster {
 /// A running console.
 struct Console {
     process: Child,
-    address: String,
+    /// Its address and port.
+    host: String,
+    /// The secret at the start of each path, such as `/5f3a…`. It is empty behind a proxy.
+    prefix: String,
 }
 
 impl Console {
@@ -68,28 +71,31 @@ impl Console {
 
     fn start(command: &mut Command) -> Self {
         let (process, address) = spawn(command, "http://");
-        Self { process, address }
+        let address = address.trim_start_matches("http://");
+        let (host, root) = address.split_at(address.find('/').unwrap());
+        Self {
+            process,
+            host: host.to_owned(),
+            prefix: root.trim_end_matches('/').to_owned(),
+        }
     }
 
     fn url(&self, path: &str) -> String {
-        format!("{}{path}", self.address)
-    }
-
-    /// Returns its address and port.
-    fn host(&self) -> &str {
-        self.address.trim_start_matches("http://")
+        format!("http://{}{}{path}", self.host, self.prefix)
     }
 
     fn get(&self, path: &str) -> (u16, String) {
-        let head = format!("GET {path} HTTP/1.1\r\nHost: {}", self.host());
-        request(self.host(), &head, "").unwrap()
+        let Self { host, prefix, .. } = self;
+        let prefix = if path == "/healthz" { "" } else { prefix };
+        let head = format!("GET {prefix}{path} HTTP/1.1\r\nHost: {host}");
+        request(host, &head, "").unwrap()
     }
 
     /// Sends a form, as a browser does.
     fn post(&self, path: &str, form: &str) -> (u16, String) {
-        let (host, origin) = (self.host(), &self.address);
+        let Self { host, prefix, .. } = self;
         let head = format!(
-            "POST {path} HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nContent-Type: application/x-www-form-urlencoded"
+            "POST {prefix}{path} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\nContent-Type: application/x-www-form-urlencoded"
         );
         request(host, &head, form).unwrap()
     }
@@ -706,10 +712,35 @@ fn the_extension_counts_what_is_processed() {
 }
 
 #[test]
+fn without_a_proxy_only_the_printed_address_opens_it() {
+    let database = shop();
+    let [console, other] = [(); 2].map(|()| Console::new(&database, &[]));
+    let host = &console.host;
+    let paused = "SELECT count(*) FROM inbox_paused_consumer WHERE consumer = 'billing'";
+    for (prefix, expected) in [("", 403), (&*other.prefix, 403), (&*console.prefix, 200)] {
+        assert_eq!(database.value::<i64>(paused), 0);
+        for (method, path, form) in [
+            ("GET", "/messages", ""),
+            ("POST", "/?name=billing", "pause=consumer"),
+        ] {
+            let head = format!(
+                "{method} {prefix}{path} HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\n\
+                Content-Type: application/x-www-form-urlencoded"
+            );
+            let (status, page) = request(host, &head, form).unwrap();
+            assert_eq!(status, expected, "{method} {prefix}{path}: {page}");
+            assert_eq!(page.contains("billing"), status == 200, "{page}");
+            assert_eq!(page.contains("has printed"), status == 403, "{page}");
+        }
+    }
+    assert_eq!(database.value::<i64>(paused), 1);
+}
+
+#[test]
 fn other_web_sites_cannot_use_it() {
     let database = shop();
     let console = Console::new(&database, &["--host", "inbox.example.com"]);
-    let host = console.host();
+    let host = &*console.host;
     let own = format!("http://{host}");
     for (host, origin, site, expected) in [
         (host, &*own, "same-origin", 200),
@@ -728,11 +759,11 @@ fn other_web_sites_cannot_use_it() {
             "POST /messages HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nSec-Fetch-Site: {site}\r\n\
             Content-Type: application/x-www-form-urlencoded"
         );
-        let (status, page) = request(console.host(), &head, "retry=selected").unwrap();
+        let (status, page) = request(&console.host, &head, "retry=selected").unwrap();
         assert_eq!(status, expected, "{host} {origin} {site}: {page}");
     }
     let head = "POST /messages HTTP/1.1\r\nHost: localhost";
-    assert_eq!(request(console.host(), head, "retry=all").unwrap().0, 403);
+    assert_eq!(request(&console.host, head, "retry=all").unwrap().0, 403);
 }
 
 #[test]

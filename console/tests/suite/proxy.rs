@@ -61,7 +61,7 @@ impl Team {
         );
         let hash = output(Command::new("openssl").args(["passwd", "-6", "secret"]));
         fs::write(path.join("inbox.htpasswd"), format!("alice:{hash}")).unwrap();
-        let (nginx, port) = start_nginx(path, console.host());
+        let (nginx, port) = start_nginx(path, &console.host);
         Self {
             console,
             nginx,
@@ -247,7 +247,7 @@ fn the_proxy_keeps_the_protections() {
             .map(|it| format!("\r\nX-Forwarded-User: {it}"))
             .collect();
         let head = format!("GET / HTTP/1.1\r\nHost: {HOST}{headers}");
-        let (status, page) = request(team.console.host(), &head, "").unwrap();
+        let (status, page) = request(&team.console.host, &head, "").unwrap();
         assert_eq!(status, expected, "{users:?}: {page}");
         let text = if status == 200 {
             "Zoë"
@@ -262,8 +262,9 @@ fn the_proxy_keeps_the_protections() {
 fn no_header_names_a_user_without_the_option() {
     let database = shop();
     let console = Console::new(&database, &[]);
-    let head = "GET / HTTP/1.1\r\nHost: localhost\r\nX-Forwarded-User: alice";
-    let (status, page) = request(console.host(), head, "").unwrap();
+    let prefix = &console.prefix;
+    let head = format!("GET {prefix}/ HTTP/1.1\r\nHost: localhost\r\nX-Forwarded-User: alice");
+    let (status, page) = request(&console.host, &head, "").unwrap();
     assert!(status == 200 && !page.contains("alice"), "{page}");
 }
 
@@ -275,7 +276,7 @@ fn healthz_says_whether_the_inbox_can_be_read() {
     // A probe has no login, and its own name for the console.
     let probe = |console: &Console| {
         request(
-            console.host(),
+            &console.host,
             "GET /healthz HTTP/1.1\r\nHost: console.internal",
             "",
         )

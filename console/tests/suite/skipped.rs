@@ -66,9 +66,9 @@ fn an_operator_skips_an_order_with_a_reason_and_reads_it_later() {
 fn only_a_role_that_may_read_payloads_sees_the_evidence() {
     let (database, _) = stuck_orders(0);
     let console = Console::new(&database, &["--user-header=X-User"]);
-    let (host, origin) = (console.host(), &console.address);
+    let host = &console.host;
     let head = format!(
-        "POST /messages HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\nX-User: alice\r\n\
+        "POST /messages HTTP/1.1\r\nHost: {host}\r\nOrigin: http://{host}\r\nX-User: alice\r\n\
          Content-Type: application/x-www-form-urlencoded"
     );
     let answer = crate::request(host, &head, "skip=all&confirmed=yes&reason=fraud").unwrap();
