@@ -10,8 +10,8 @@ const LISTS_PER_FAILURE: usize = 3;
 /// The average follows about so many failures.
 const SMOOTHING: f64 = 4.0;
 
-/// The fixed cost of a list is that of about 20 messages, so shorter lists would cost more than they save.
-const SHORTEST: usize = 32;
+/// The fixed cost of a list is that of about 50 messages, so shorter lists would cost more than they save.
+const SHORTEST: usize = 80;
 
 /// The failures of a consumer's reader and workers, which decide the length of their lists.
 #[derive(Debug, Default)]
@@ -71,8 +71,8 @@ mod tests {
         assert_eq!(after(length, 1, 1_000_000), 500, "a rare failure");
         assert_eq!(after(length, 1, 1500), 500);
         assert_eq!(after(length, 1, 300), 400);
-        assert_eq!(after(length, 50, 150), 50);
-        assert_eq!(after(length, 50, 0), 32);
+        assert_eq!(after(length, 50, 450), 150);
+        assert_eq!(after(length, 50, 0), 80);
         assert_eq!(length.get(10), 10, "`batch_size` is the upper limit");
     }
 
@@ -85,7 +85,7 @@ mod tests {
             length.after_finished(short, 500);
             lists += 1;
         }
-        assert_eq!(lists, 13);
+        assert_eq!(lists, 10);
         assert_eq!(after(length, 1, 0), 500, "the old failures are forgotten");
     }
 }

@@ -110,20 +110,20 @@ test("the length of lists follows the runs between failures", () => {
     if (hasFailed) lengths.afterFailure();
     return lengths.current;
   };
-  const seen = [after(300, false), after(0, true), after(60, true), after(600, false), after(900, false), after(0, true), after(1500, false)];
-  assert.deepEqual(seen, [500, 100, 80, 200, 500, 500, 500]);
+  const seen = [after(300, false), after(0, true), after(180, true), after(600, false), after(900, false), after(0, true), after(1500, false)];
+  assert.deepEqual(seen, [500, 100, 90, 200, 500, 500, 500]);
   for (let count = 0; count < 20; count++) lengths.afterFailure();
-  assert.equal(lengths.current, 32);
+  assert.equal(lengths.current, 80);
 });
 
 test("lists are short after a failure, and have their full length again when the failures have ended", async () => {
-  const consumer = billing(bulk((db, list) => (list[0].id === "bad" ? Promise.reject(new Error()) : bookLength(db, list))), { batchSize: 50 });
+  const consumer = billing(bulk((db, list) => (list[0].id === "bad" ? Promise.reject(new Error()) : bookLength(db, list))), { batchSize: 125 });
   await consumer.process({ id: "bad" });
-  await consumer.processBatch(messages(40));
-  assert.deepEqual(await ledger(), ["32", "8"]);
-  await consumer.processBatch(messages(110, 40));
-  await consumer.processBatch(messages(50, 150));
-  assert.equal((await ledger()).at(-1), "50");
+  await consumer.processBatch(messages(100));
+  assert.deepEqual(await ledger(), ["80", "20"]);
+  await consumer.processBatch(messages(275, 100));
+  await consumer.processBatch(messages(125, 375));
+  assert.equal((await ledger()).at(-1), "125");
 });
 
 test("an error with a hint keeps its cause, and does not print the message", () => {

@@ -241,16 +241,16 @@ pub fn a_failed_list_is_split_in_order(example: Example, edition: Edition) {
     run.expect_nothing_left();
 }
 
-/// The driver's `batch_size` is 50, so it forgets a failure after 150 messages.
+/// With a `batch_size` of 125, the driver forgets a failure after 375 messages.
 pub fn lists_are_shorter_while_messages_fail(example: Example, edition: Edition) {
-    let run = &mut Run::with_all(edition.database(), example, &[BULK, BATCHES]);
+    let run = &mut Run::with_all(edition.database(), example, &[BULK, (BATCHES.0, "125")]);
     let bad = first("bad");
     run.plan(&bad, "raise", 1);
     run.expect_outcome("deliver", &bad, "retry");
     let rounds: [(&str, i64, &[usize]); 3] = [
-        ("short", 40, &[32, 8]),
-        ("growing", 110, &[32, 32, 34, 12]),
-        ("full", 50, &[50]),
+        ("short", 100, &[80, 20]),
+        ("growing", 275, &[80, 80, 86, 29]),
+        ("full", 125, &[125]),
     ];
     for (name, count, lists) in rounds {
         let messages = interleaved(name, 2, count);

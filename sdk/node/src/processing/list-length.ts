@@ -1,5 +1,5 @@
-/** A list's fixed cost equals that of about 20 messages, so shorter lists would cost more than their failures save. */
-const MIN_LENGTH = 32;
+/** A list's fixed cost equals that of about 50 messages, so shorter lists would cost more than their failures save. */
+const MIN_LENGTH = 80;
 /** About one list in so many fails. */
 const LISTS_PER_FAILURE = 3;
 /** Each new run moves the average by this part of their difference. */

@@ -5,7 +5,7 @@ A list that fails runs again in parts, so a long list wastes most of its work if
 
 from .batch_size import BatchSize
 
-SHORTEST = 32  # in a shorter list, the fixed cost of a transaction outweighs the work that is saved
+SHORTEST = 80  # in a shorter list, the fixed cost of a transaction outweighs the work that is saved
 LISTS_PER_GAP = 3  # so many lists fit between two failures
 SMOOTHING = 4  # each failure moves the average by this fraction of its distance from the newest run
 
