@@ -57,6 +57,7 @@ mod reader;
 mod record;
 mod settings;
 mod starts;
+mod stored;
 mod suspects;
 mod watch;
 
@@ -274,7 +275,7 @@ impl<I: AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone> Kafka<I> 
         let has_stored_suspects = received?;
         worked?;
         if self.finish_on_stop && has_stored_suspects {
-            suspects::finish_stored(consumer, stopped_at).await?;
+            stored::finish(consumer, stopped_at).await?;
         }
         Ok(())
     }

@@ -7,19 +7,14 @@
 use std::{
     collections::{HashMap, HashSet},
     mem,
-    time::Duration,
 };
 
 use rdkafka::message::{BorrowedMessage, Message as _};
-use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::{record::place, starts::count_starts};
-use crate::{
-    consumer::{Consumer, Pool},
-    inbox::error::Error,
-};
+use crate::consumer::{Consumer, Pool};
 
 /// So many bytes of the group's name go into the id of a start, which must stay within the inbox's limit.
 const LONGEST_GROUP: usize = 512;
@@ -116,30 +111,4 @@ impl<'k> Suspects<'k> {
         let partitions = self.topics.entry(topic.to_owned()).or_default();
         partitions.insert(partition, is_suspect);
     }
-}
-
-/// Processes the stored messages that are due, within what is left of the `shutdown_timeout`. The workers end at the
-/// stop, so a job would otherwise return without having run the suspects that it has read.
-pub(super) async fn finish_stored<P: Pool>(
-    consumer: &Consumer<P>,
-    stopped_at: Instant,
-) -> Result<(), Error> {
-    let processing = async {
-        // A crash counts against every message that the process has leased, so it leases only one at a time.
-        while let Some(message) = consumer.poll(1).await?.pop() {
-            consumer.process(&message).await?;
-        }
-        Ok(())
-    };
-    let limit = consumer
-        .runner
-        .policy
-        .shutdown_timeout
-        .unwrap_or(Duration::MAX);
-    let finishing = timeout(limit.saturating_sub(stopped_at.elapsed()), processing);
-    finishing.await.unwrap_or_else(|_| {
-        let consumer = &*consumer.runner.policy.name;
-        warn!(consumer, "a poll was cancelled at the shutdown timeout");
-        Ok(())
-    })
 }

@@ -15,10 +15,13 @@ import { Caller, limitPool } from "./processing/permits.js";
 import { checkCount, checkedSettings, MAX_MESSAGES, type Options, type Settings } from "./processing/policy.js";
 import { Processor, type Outcome } from "./processing/processor.js";
 import { listenForSignals } from "./processing/signals.js";
+import { storeFor } from "./processing/storing.js";
 import { outsideOfTraces } from "./processing/telemetry.js";
+import { Turns } from "./processing/turns.js";
 import { processAll } from "./scheduler/concurrency.js";
 import type { Host } from "./scheduler/dispatcher.js";
 import { Backpressure } from "./workers/backpressure.js";
+import { Leases } from "./workers/leases.js";
 import { reserveName } from "./workers/names.js";
 import { Workers } from "./workers/workers.js";
 
@@ -34,6 +37,8 @@ interface Internals extends Host {
   /** Like put(), but returns whether it has stored a valid message that is new. */
   store(delivery: Delivery): Promise<boolean>;
   countTwice: Inbox["countTwice"];
+  /** Ends the lease of a polled message. Never rejects. */
+  giveBack(message: Message): Promise<void>;
   /** Makes the running calls of process() and processBatch() reject. Later ones work as usual. */
   cancelCalls(): void;
   /**
@@ -58,6 +63,7 @@ export class Consumer {
       considerWorkers: (outcomes) => consumer.#considerWorkers(outcomes),
       store: (delivery) => consumer.#store(jobOf(delivery, false)),
       countTwice: (name, ids) => consumer.#processor.inbox.countTwice(name, ids),
+      giveBack: (message) => new Leases(consumer.#processor.inbox, consumer.#settings).giveBack([consumer.#jobOf(message)]),
       cancelCalls: () => consumer.#cancelCalls(),
     });
   }
@@ -67,6 +73,7 @@ export class Consumer {
   readonly #handle: HandlerWithSignal;
   readonly #runner: Runner;
   readonly #lists: ListLength;
+  readonly #turns = new Turns();
   #processor: Processor;
   readonly #backpressure: Backpressure;
   readonly #polled = new WeakSet<Delivery>();
@@ -96,6 +103,8 @@ export class Consumer {
 
   /** Acknowledge the message if this resolves. If it rejects, repeat it before the next message. */
   async process(delivery: Delivery): Promise<Outcome> {
+    const store = storeFor(this);
+    if (store) return store(delivery).then(() => "not_taken");
     const job = this.#jobOf(delivery);
     const ofWorkers = this.#lent.get(job.message.messageId);
     if (ofWorkers) return ofWorkers.process(job);
@@ -111,6 +120,11 @@ export class Consumer {
    */
   async processBatch(deliveries: readonly Delivery[]): Promise<Outcome[]> {
     if (!Array.isArray(deliveries)) throw wrongType("the messages", "an array", deliveries);
+    const store = storeFor(this);
+    if (store) {
+      for (const delivery of deliveries) await store(delivery);
+      return deliveries.map(() => "not_taken");
+    }
     const jobs = Array.from(deliveries, (it) => this.#jobOf(it));
     const outcomes = await processAll(jobs, this.#processor, this.#database.pool, this.#settings);
     await this.#considerWorkers(outcomes);
@@ -225,8 +239,8 @@ export class Consumer {
 
   #newProcessor(firstSize: number, modes: Pick<Modes, "joinsBegin"> = {}): Processor {
     const inbox = new Inbox(this.#database, this.#settings);
-    const sizes = { batches: new BatchSize(firstSize, this.#settings.batchSize), lists: this.#lists };
-    return new Processor(inbox, this.#runner, this.#settings, sizes, modes);
+    const batches = new BatchSize(firstSize, this.#settings.batchSize);
+    return new Processor(inbox, this.#runner, this.#settings, { batches, lists: this.#lists, turns: this.#turns }, modes);
   }
 
   /**

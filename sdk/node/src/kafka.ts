@@ -10,6 +10,7 @@ import { Polls } from "./kafka/polls.js";
 import { Reader } from "./kafka/reader.js";
 import type { Identify } from "./kafka/records.js";
 import { checkedOptions, checkTopics, type KafkaOptions } from "./kafka/settings.js";
+import { finishStored } from "./kafka/stored.js";
 import { listenForSignals, onAbort } from "./processing/signals.js";
 
 export type { Identify, KafkaOptions };
@@ -78,7 +79,9 @@ export async function consume(
 
   const working = consumer.work(settings.concurrency, stop.signal).catch(fail);
   await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail)]);
-  await polls.finishStored().catch(fail);
+  if (finishOnStop && polls.hasStored && !(await finishStored(consumer, halt.signal).catch(fail))) {
+    warn(settings, "finishOnStop could not finish the stored records, and leaves them to the next run");
+  }
   halt.abort(); // a task may still be waiting for a permit
   clearTimeout(timer);
   unlisten();

@@ -69,6 +69,17 @@ test("24 concurrent increments at SERIALIZABLE give 24, and use no attempt", asy
   assert.deepEqual(await column("SELECT n FROM counter"), [24]);
 });
 
+test("after a serialization failure, the handlers that ask for their level take turns", async () => {
+  await pool.query("CREATE TABLE hot AS SELECT 0 AS n");
+  const consumer = billing(async (db) => {
+    await db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+    await db.query("UPDATE hot SET n = n + 1 FROM pg_sleep(0.005)");
+  }, { concurrency: 4 });
+  const outcomes = await consumer.processBatch(Array.from({ length: 100 }, (_, id) => ({ id })));
+  const conflicts = outcomes.filter((it) => it !== "processed").length;
+  assert(conflicts > 0 && conflicts < 25, `${conflicts} conflicts`);
+});
+
 const bookLevel = (db: pg.PoolClient): Promise<unknown> => db.query("INSERT INTO ledger (message_id) SELECT current_setting('transaction_isolation')");
 
 test("a handler is repeated at its level once, whatever it makes of the error, and later ones get their own level", async () => {

@@ -14,14 +14,14 @@ from unittest.mock import Mock, patch
 from confluent_kafka import OFFSET_BEGINNING, TopicPartition
 from django.db import connection
 from pytest import CaptureFixture, LogCaptureFixture, fixture, mark, raises
-from sequential_inbox import Message, Permanent
+from sequential_inbox import Message, Permanent, Postpone
 from sequential_inbox._kafka.group import Group
 from sequential_inbox._kafka.library_log import LibraryLog
 from sequential_inbox._kafka.offsets import Offset, Offsets
 from sequential_inbox.kafka import consume
 from sqlalchemy import event
 
-from stacks import started
+from stacks import Stack, started
 from support import PATIENCE, execute, last_error, ledger, stored
 from topics import BOTH_STYLES, SENT_AT, Topic
 
@@ -193,6 +193,61 @@ def test_a_job_also_finishes_the_records_of_a_third_start(
         consumer = stack.consumer("billing", stack.book, concurrency=concurrency)
         stack.run(consume(consumer, topic.config, [topic.name], identify=identify, stop=topic.stop, finish_on_stop=True))
     assert (ledger(), topic.committed()) == (ids, 30) and "the third start" in caplog.text
+
+
+def test_an_override_that_passes_its_messages_on_gets_whole_polls_at_a_third_start(topic: Topic, caplog: LogCaptureFixture) -> None:
+    def process_batch(_: Any, given: list[Message]) -> Any:
+        sizes.append(len(given))
+        return other.process_batch(given)
+
+    sizes: list[int] = []
+    topic.send_ids("a1 a2 a3 a4 a5")
+    count_two_starts(topic)
+    with started("psycopg2", size=4) as stack:
+        other = stack.consumer("billing", stack.book)
+        stack.consumer_class = type("Router", (stack.consumer_class,), {"process_batch": process_batch})
+        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: len(ledger()) == 5))
+    assert max(sizes) > 1 and "the third start" in caplog.text
+
+
+def run_job(stack: Stack, topic: Topic, ids: str, seconds: dict[str, float], **options: Any) -> None:
+    """Runs a job at its third start. A message that is in `seconds` takes so long, and then postpones itself."""
+
+    def identify(message: Message) -> Message:
+        if message.id == ids.split()[-1]:
+            topic.stop.set()
+        return message
+
+    async def handle(db: Any, message: Message) -> None:
+        await stack.until(lambda: len(stored() + ledger()) >= len(ids.split()))
+        if delay := seconds.get(str(message.id)):
+            await stack.execute(db, f"SELECT pg_sleep({delay})")
+            raise Postpone(0)
+        await stack.book(db, message)
+
+    topic.send_ids(ids)
+    count_two_starts(topic)
+    consumer = stack.consumer("billing", handle, **options)
+    stack.run(consume(consumer, topic.config, [topic.name], identify=identify, stop=topic.stop, finish_on_stop=True))
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_job_ends_after_its_third_start_although_some_messages_are_always_due(
+    name: str, topic: Topic, caplog: LogCaptureFixture
+) -> None:
+    with started(name, size=4) as stack:
+        run_job(stack, topic, "x1 y1 a1 a2 a3 a4", {"x1": 0.2, "y1": 0.2}, shutdown_timeout=timedelta(seconds=PATIENCE))
+    assert ledger() == ["a1", "a2", "a3", "a4"] and "could not finish" not in caplog.text
+
+
+@mark.parametrize("name", BOTH_STYLES)
+def test_a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back(
+    name: str, topic: Topic, caplog: LogCaptureFixture
+) -> None:
+    with started(name, size=4) as stack:
+        run_job(stack, topic, "x1 a1", {"x1": 0.2, "a1": 60}, shutdown_timeout=timedelta(seconds=2))
+    assert "could not finish the stored records" in caplog.text
+    assert ("a1",) in execute("SELECT id FROM inbox.inbox_poll('billing')")
 
 
 def test_djangos_reader_keeps_no_connection_from_counting_a_start(topic: Topic) -> None:

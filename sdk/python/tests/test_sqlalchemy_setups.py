@@ -14,7 +14,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from stacks import SQLALCHEMY, Stack, settled, started
-from support import last_error, ledger, messages, stored, transactions
+from support import execute, last_error, ledger, messages, stored, transactions
 
 
 @fixture(params=SQLALCHEMY, scope="module")
@@ -175,6 +175,18 @@ def test_a_handler_gets_the_isolation_level_that_it_asks_its_session_for(stack: 
     consumer = (stack.bulk_consumer if way == "list" else stack.consumer)("plain", handle, batch_size=1 if way == "single" else 4)
     assert stack.run(consumer.process_batch(messages())) == ["processed"] * 4
     assert (ledger(), transactions()) == (["serializable"] * 4, 1 if way == "list" else 4)
+
+
+@mark.parametrize("name", SQLALCHEMY)
+def test_after_a_serialization_failure_the_handlers_that_ask_for_their_level_take_turns(name: str) -> None:
+    async def handle(session: Any, _: Message) -> None:
+        await settled(session.connection(execution_options={"isolation_level": "REPEATABLE READ"}))
+        await wide.execute(session, "UPDATE hot SET n = n + 1 FROM pg_sleep(0.005) RETURNING n")
+
+    execute("DROP TABLE IF EXISTS hot; CREATE TABLE hot AS SELECT 0 AS n")
+    with started(name, size=6) as wide:
+        outcomes = wide.run(wide.consumer("plain", handle, concurrency=4).process_batch(messages([*map(str, range(100))])))
+    assert 75 < outcomes.count("processed") < 100
 
 
 @mark.parametrize("way", ["single", "batch", "list"])

@@ -41,7 +41,7 @@ class Topic:
     def send_together(self, ids_and_keys: Iterable[tuple[str | None, bytes | None]], partition: int = 0) -> None:
         """Sends one batch, which a consumer then gets at once."""
         for id, key in ids_and_keys:
-            self.producer.produce(self.name, b"{}", key, partition=partition, headers=[("id", id)])
+            self.producer.produce(self.name, b"{}", key, partition=partition, headers=[("id", id)], timestamp=SENT_AT)
         assert self.producer.flush(PATIENCE) == 0
 
     def send_ids(self, ids: str, partition: int = 0) -> None:

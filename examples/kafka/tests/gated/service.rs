@@ -4,12 +4,12 @@
 //! process if the payload is `crash`.
 //!
 //! The other packages test the rest of their loops without a broker, so only this service has `LIST_SIZE`,
-//! `FINISH_ON_STOP`, `LEASE_SECONDS`, `REGISTRY_FILE` and `LOG_SPANS`.
+//! `FINISH_ON_STOP`, `LEASE_SECONDS`, `REGISTRY_FILE` and `LOG_SPANS`, and the payloads `hang` and `later`.
 
-use std::{collections::HashMap, env, fs, process, slice, str::FromStr, time::Duration};
+use std::{collections::HashMap, env, fs, future, process, slice, str::FromStr, time::Duration};
 
 use sequential_inbox_client::{
-    Inbox, Message,
+    Inbox, Message, Postpone,
     kafka::{ClientConfig, Kafka},
 };
 use sqlx::{PgConnection, PgPool};
@@ -20,11 +20,16 @@ const RESERVE: &str = "
     INSERT INTO reservation (sku, message_id, order_id)
     SELECT * FROM unnest($1::text[]::int[], $2::text[], $3::text[])";
 
-async fn reserve(db: &mut PgConnection, message: &Message<'_>, (): ()) -> sqlx::Result<()> {
-    if *message.payload == *b"crash" {
-        process::exit(1);
+async fn reserve(db: &mut PgConnection, message: &Message<'_>, (): ()) -> anyhow::Result<()> {
+    match &*message.payload {
+        b"crash" => process::exit(1),
+        b"hang" => future::pending().await,
+        b"later" => {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            Err(Postpone::new(Duration::ZERO).into())
+        }
+        _ => Ok(reserve_all(db, slice::from_ref(message), ()).await?),
     }
-    reserve_all(db, slice::from_ref(message), ()).await
 }
 
 async fn reserve_all(db: &mut PgConnection, list: &[Message<'_>], (): ()) -> sqlx::Result<()> {

@@ -11,6 +11,7 @@ import type { Delivery } from "../inbox/message.js";
 import type { Settings } from "../processing/policy.js";
 import { MIN_DELAY_MS } from "../processing/processor.js";
 import { pause, unlessAborted } from "../processing/signals.js";
+import { storingInstead } from "../processing/storing.js";
 import { Dispatcher, REPEAT_MS } from "../scheduler/dispatcher.js";
 import { adviceFor, missingSequence } from "./advice.js";
 import { Bounds } from "./bounds.js";
@@ -80,12 +81,9 @@ export class Polls {
     await this.#bounds?.waitForRoom(signal);
   }
 
-  /**
-   * Runs the records that the loop has stored at a third start, and that its workers have left at the stop. It ends at
-   * the halt, so it does something only with finishOnStop. It also ends when no message is due.
-   */
-  async finishStored(): Promise<void> {
-    await unlessAborted(this.#cancelled.signal, this.#runStored());
+  /** Whether the loop has left a new message to the workers at a third start. */
+  get hasStored(): boolean {
+    return this.#starts.hasStored;
   }
 
   /** For the shutdown timeout. It gives up the running messages, which use no attempt. */
@@ -94,18 +92,6 @@ export class Polls {
     this.#messages.endWatch();
     this.#dispatcher?.cancel();
     if (this.#isProcessing) internalsOf(this.#consumer).cancelCalls();
-  }
-
-  /** One message at a time, because any of them may crash the process (W20). */
-  async #runStored(): Promise<void> {
-    const { stored } = this.#starts;
-    while (stored.size > 0 && !this.#loop.halt.aborted) {
-      const [message] = await this.#consumer.poll(1);
-      if (message === undefined || this.#loop.halt.aborted) return;
-      this.#isProcessing = true;
-      await this.#consumer.process(message).finally(() => (this.#isProcessing = false));
-      stored.delete(String(message.headers?.kafka_record));
-    }
   }
 
   /** If `identify` fails, the records before that one go ahead. The later ones wait, because their keys are unknown. */
@@ -134,11 +120,13 @@ export class Polls {
     let passed = 0;
     while (passed < records.length && !this.#cancelled.signal.aborted) {
       const rest = records.slice(passed);
-      const stored = rest.findIndex((it) => this.#starts.mustStore(it.record));
-      const count = stored < 0 ? rest.length : Math.max(stored, 1);
-      const hasPassed = stored === 0
-        ? await this.#repeat(() => this.#store(rest[0]!, messages[passed]!), giveUp)
-        : await this.#pass(messages.slice(passed, passed + count), rest.slice(0, count).map((it) => it.ticket), giveUp);
+      const suspect = this.#starts.suspectPartition(rest[0]!.record);
+      const end = rest.findIndex((it) => this.#starts.suspectPartition(it.record) !== suspect);
+      const count = end < 0 ? rest.length : end;
+      const [run, tickets] = [messages.slice(passed, passed + count), rest.slice(0, count).map((it) => it.ticket)];
+      const hasPassed = suspect === undefined
+        ? await this.#pass(run, tickets, giveUp)
+        : await this.#repeat(() => this.#store(suspect, run, tickets), giveUp);
       if (!hasPassed) break;
       passed += count;
     }
@@ -190,14 +178,17 @@ export class Polls {
     this.#finish(tickets);
   }
 
-  async #store({ record, ticket }: Fetched, message: Delivery): Promise<void> {
-    try {
-      if (await internalsOf(this.#consumer).store(message)) this.#starts.noteNewMessage(record);
-    } catch (error) {
-      noteRecord(error, message.headers);
-      throw error;
-    }
-    this.#finish([ticket]);
+  /** Goes through processBatch(), because an override of that may change or drop messages. */
+  async #store(partition: string, messages: Delivery[], tickets: Ticket[]): Promise<void> {
+    const store = async (delivery: Delivery): Promise<void> => {
+      try {
+        if (await internalsOf(this.#consumer).store(delivery)) this.#starts.noteNewMessage(partition);
+      } catch (error) {
+        noteRecord(error, delivery.headers);
+        throw error;
+      }
+    };
+    await storingInstead(this.#consumer, store, () => this.#processBatch(messages, tickets));
   }
 
   readonly #finish = (tickets: Ticket[]): void => {

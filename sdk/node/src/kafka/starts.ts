@@ -36,8 +36,8 @@ export class Starts {
   readonly #storing = new Set<string>();
   /** Those of #storing that have had a new message in this poll. */
   readonly #ending = new Set<string>();
-  /** The `kafka_record` of each new message that the loop has stored instead of running it. */
-  readonly stored = new Set<string>();
+  /** Whether the loop has stored a new message instead of running it. */
+  hasStored = false;
 
   constructor(settings: Settings, group: string, countTwice: CountTwice) {
     this.#settings = settings;
@@ -65,13 +65,14 @@ export class Starts {
     }
   }
 
-  mustStore(record: KafkaRecord): boolean {
-    return this.#storing.size > 0 && this.#storing.has(partitionOf(record));
+  /** Returns the record's partition if its records must be stored. */
+  suspectPartition(record: KafkaRecord): string | undefined {
+    return this.#storing.size > 0 && this.#storing.has(partitionOf(record)) ? partitionOf(record) : undefined;
   }
 
-  noteNewMessage(record: KafkaRecord): void {
-    this.#ending.add(partitionOf(record));
-    this.stored.add(placeOf(record));
+  noteNewMessage(partition: string): void {
+    this.#ending.add(partition);
+    this.hasStored = true;
   }
 
   endPoll(): void {

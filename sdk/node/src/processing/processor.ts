@@ -18,6 +18,7 @@ import type { Loan } from "./loan.js";
 import { MAX_PAYLOAD_BYTES, type Settings } from "./policy.js";
 import { splitAfterFailure, splitAfterOutage } from "./search.js";
 import { Span } from "./telemetry.js";
+import type { Turns } from "./turns.js";
 
 /** `not_taken` is a duplicate, or a message that is stored for later. */
 export type Outcome = "processed" | "not_taken" | "retry" | "postponed" | "dead_letter";
@@ -37,16 +38,18 @@ const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or mor
 /** Limits the size of #losses. If another process finishes one of its messages, nothing removes that entry. */
 const MAX_LOSSES = 10_000;
 
-/** How many messages may share a transaction. All processors of a consumer have the same `lists`. */
-export interface Sizes {
+/** What a processor learns from its transactions. All processors of a consumer have the same `lists` and `turns`. */
+export interface Experience {
   readonly batches: BatchSize;
   readonly lists: ListLength;
+  readonly turns: Turns;
 }
 
 export class Processor {
   readonly inbox: Inbox;
   readonly #size: BatchSize;
   readonly #lists: ListLength;
+  readonly #turns: Turns;
   readonly #joinsBegin: boolean;
   readonly #runner: Runner;
   readonly #settings: Settings;
@@ -57,10 +60,17 @@ export class Processor {
   #cancellation: Error | undefined;
 
   /** `joinsBegin` is the mode of the transactions that have a single message. */
-  constructor(inbox: Inbox, runner: Runner, settings: Settings, { batches, lists }: Sizes, { joinsBegin = false }: Pick<Modes, "joinsBegin">) {
+  constructor(
+    inbox: Inbox,
+    runner: Runner,
+    settings: Settings,
+    { batches, lists, turns }: Experience,
+    { joinsBegin = false }: Pick<Modes, "joinsBegin">,
+  ) {
     this.inbox = inbox;
     this.#size = batches;
     this.#lists = lists;
+    this.#turns = turns;
     this.#joinsBegin = joinsBegin;
     this.#runner = runner;
     this.#settings = settings;
@@ -268,17 +278,21 @@ export class Processor {
     }
   }
 
-  async #transact<T>(
+  #transact<T>(
     jobs: Job[],
     connected: Transaction | undefined,
     work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>,
     { setUp, joinsBegin }: Modes = {},
   ): Promise<T> {
-    const transaction = connected ?? (await this.inbox.connect());
-    if (this.#cancellation) void transaction.kill();
-    this.#open.set(transaction, {});
     const modes = { isolation: this.#isolationOf(jobs), setUp, joinsBegin };
-    return transaction.run((shown) => work(transaction, shown), modes).finally(() => this.#open.delete(transaction));
+    const transact = async (): Promise<T> => {
+      const transaction = connected ?? (await this.inbox.connect());
+      if (this.#cancellation) void transaction.kill();
+      this.#open.set(transaction, {});
+      return transaction.run((shown) => work(transaction, shown), modes).finally(() => this.#open.delete(transaction));
+    };
+    // The application has not chosen its concurrency for a level that the client has raised.
+    return modes.isolation === this.#settings.isolation ? transact() : this.#turns.run(transact);
   }
 
   #isolationOf(jobs: Job[]): Isolation | undefined {

@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { test } from "node:test";
+import { test, type TestContext } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
-import { Consumer, Permanent, type Message } from "sequential-inbox";
+import { Consumer, Permanent, Postpone, type Message, type Outcome } from "sequential-inbox";
 import { billing, book, column, connectionString, ledger, memoryLogger, pool } from "../support.js";
 import { Broker, TIMESTAMP } from "./broker.js";
 import { afterHeartbeats, booked, records } from "./scenes.js";
@@ -89,6 +90,79 @@ for (const concurrency of [1, 4]) {
     assert.match(String(logger.lines), /the third start/);
   });
 }
+
+async function countTwoStarts({ options }: Broker): Promise<void> {
+  const id = `${options.groupId} orders-0@0 ${TIMESTAMP} `;
+  await pool.query("SELECT inbox.inbox_claim('billing: starts', $1::text || it) FROM generate_series(1, 2) AS it", [id]);
+}
+
+test("an override of processBatch also sees the records of a third start", async (t) => {
+  class Filter extends Consumer {
+    override processBatch(given: readonly Message[]): Promise<Outcome[]> {
+      return super.processBatch(given.filter((it) => it.id !== "theirs").map((it) => ({ ...it, id: `our ${it.id}` })));
+    }
+  }
+  const [broker, wereStored] = [await Broker.start(t), [] as boolean[]];
+  const consumer = new Filter(pool, "billing", async (db, message) => {
+    wereStored.push(message.messageId !== undefined);
+    await book(db, message);
+  }, { logger: memoryLogger() });
+  broker.send(0, records("theirs a1"));
+  await countTwoStarts(broker);
+  await booked(new Service(t, consumer, broker.options), 1);
+  assert.deepEqual([await ledger(), wereStored], [["our a1"], [true]]);
+});
+
+test("an override that passes its messages to another consumer gets whole polls at a third start", async (t) => {
+  const [broker, sizes, other] = [await Broker.start(t), [] as number[], billing(book)];
+  class Router extends Consumer {
+    override processBatch(given: readonly Message[]): Promise<Outcome[]> {
+      sizes.push(given.length);
+      return other.processBatch(given);
+    }
+  }
+  broker.send(0, records("a1 a2"));
+  await countTwoStarts(broker);
+  const service = new Service(t, new Router(pool, "billing", book, { logger: memoryLogger() }), broker.options);
+  await booked(service, 2);
+  assert.deepEqual(sizes, [2]);
+});
+
+type Options = ConstructorParameters<typeof Consumer>[3];
+
+/** Runs a job at its third start. Its workers get only the first record, because that waits for the stop. */
+async function runJob(t: TestContext, ids: string, options: Options, handle: (message: Message) => Promise<unknown>): Promise<string> {
+  const [broker, logger] = [await Broker.start(t), memoryLogger()];
+  let release = (): void => {};
+  const stopped = new Promise<void>((resolve) => (release = resolve));
+  broker.send(0, records(ids));
+  await countTwoStarts(broker);
+  const consumer = billing(async (db, message) => {
+    await stopped;
+    await handle(message);
+    await book(db, message);
+  }, { ...options, logger });
+  const service = new Service(t, consumer, broker.options, { finishOnStop: true });
+  await service.until(() => broker.partitions[0].committed === ids.split(" ").length);
+  const ended = service.stop();
+  release();
+  await ended;
+  return String(logger.lines);
+}
+
+test("a job ends after its third start although some messages are always due", async (t) => {
+  const log = await runJob(t, "x1 y1 a1 a2 a3 a4", {}, async ({ context }) => {
+    if (context !== "a") await sleep(200).then(() => Promise.reject(new Postpone(0)));
+  });
+  assert.deepEqual(await ledger(), ["a1", "a2", "a3", "a4"]);
+  assert.doesNotMatch(log, /could not finish/);
+});
+
+test("a job warns of stored records that outlast its timeout, and gives them back", async (t) => {
+  const log = await runJob(t, "a1 a2", { shutdownTimeoutMs: 2000 }, async ({ id }) => id === "a2" && new Promise(() => {}));
+  assert.match(log, /could not finish the stored records/);
+  assert((await column("SELECT id FROM inbox.inbox_poll('billing')")).includes("a2"));
+});
 
 test("a message has its record's timestamp, also on a retry", async (t) => {
   const [broker, seen] = [await Broker.start(t), [] as unknown[]];

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, nullcontext
 from contextvars import copy_context
 from functools import partial
+from itertools import groupby
 from typing import Any, TypeVar
 
 from .._consumer import AnyStyle, Async, Blocking
@@ -31,6 +32,7 @@ from .client import Client, Record
 from .identify import Identify, identified, place, unidentified
 from .offsets import Ticket
 from .starts import Starts
+from .stored import Stored
 from .watch import Watch
 
 T = TypeVar("T")
@@ -60,6 +62,7 @@ class Service:
         self.reader = WorkerState(consumer, can_be_cancelled=consumer.shutdown_timeout is not None, is_reader=True)
         self.watch = Watch(consumer)
         self.starts = Starts(consumer, str(client.settings.get("group.id")))
+        self.stored = Stored(consumer, self.is_halting)
         self.stopping = self.style.event()  # the reader reads no more, the workers stop, and the shutdown_timeout runs
         self.halting = self.style.event() if finish_on_stop else self.stopping  # the reader starts and repeats nothing
         self.errors: list[BaseException] = []
@@ -98,6 +101,8 @@ class Service:
             try:
                 await self.end_reader(reading)
                 await join(self.style, self.working, math.inf)  # work() obeys the shutdown_timeout itself
+                if self.stored.leased:
+                    await join(self.style, start(self.stored.give_back()), PROMPT_SECONDS)
             finally:
                 self.reader.cancel()
                 self.halting.set()
@@ -136,6 +141,8 @@ class Service:
             log.warning("%s: finish_on_stop could not finish all records, and leaves some to Kafka: %d", self.consumer.name, count)
         elif count:
             log.info("%s: records that were read but not finished are left to Kafka: %d", self.consumer.name, count)
+        if self.finish_on_stop and self.starts.has_stored and not self.stored.is_finished:
+            log.warning("%s: finish_on_stop could not finish the stored records, and leaves them to the next run", self.consumer.name)
 
     async def guard(self, part: Callable[[], Awaitable[None]]) -> None:
         """Runs a part, such as the workers. When that ends, it keeps its error for run(), and stops all other parts."""
@@ -184,17 +191,8 @@ class Service:
             await self.style.wait(self.halting, TICK_SECONDS)
         if self.starts.has_stored and not self.is_halting():  # also only then
             await self.reader.join(self.style, self.working, math.inf)
-            await self.repeat(self.process_stored)
+            await self.repeat(self.stored.finish)
         self.halting.set()
-
-    async def process_stored(self) -> None:
-        """Runs what store_suspects() has left to the workers. They end at the stop, so a job would return with nothing done."""
-        consumer = self.consumer
-        while not self.is_halting() and (due := await consumer._poll(1)):
-            if consumer._overrides("process"):
-                await self.style.call(consumer.process, due[0])
-            else:
-                await consumer._process(due[0])
 
     async def pass_on(self, records: list[Record], dispatcher: Dispatcher | None) -> None:
         while records:
@@ -248,23 +246,25 @@ class Service:
         self, messages: list[Message], tickets: list[Ticket], dispatcher: Dispatcher | None
     ) -> tuple[list[Message], list[Ticket]]:
         """Stores the messages that may have crashed the last processes, and returns the others."""
-        other_messages, other_tickets = [], []
-        for message, ticket in zip(messages, tickets, strict=True):
-            if not self.starts.must_store(message):
-                other_messages.append(message)
-                other_tickets.append(ticket)
+        other_messages: list[Message] = []
+        other_tickets: list[Ticket] = []
+        for partition, pairs in groupby(zip(messages, tickets, strict=True), lambda it: self.starts.suspect_partition(it[0])):
+            run, its_tickets = zip(*pairs, strict=True)
+            if partition is None:
+                other_messages += run
+                other_tickets += its_tickets
             elif self.reader.is_cancelled or (dispatcher and self.is_halting()):
                 raise Cancelled
             else:
-                await self.repeat(partial(self.store, message))
-                self.client.offsets.finish([ticket])
+                await self.repeat(partial(self.store, partition, list(run)))
+                self.client.offsets.finish(list(its_tickets))
         return other_messages, other_tickets
 
-    async def store(self, message: Message) -> None:
-        """Goes through process_batch(), because an override of that may change or drop the message."""
-        self.reader.store_instead = partial(self.starts.store, message)
+    async def store(self, partition: str, messages: list[Message]) -> None:
+        """Goes through process_batch(), because an override of that may change or drop messages."""
+        self.reader.store_instead = partial(self.starts.store, partition)
         try:
-            await self.process_batch([message])
+            await self.process_batch(messages)
         finally:
             self.reader.store_instead = None
 

@@ -54,18 +54,19 @@ class Starts:
         """The timestamp tells the record from one at the same offset of an earlier topic with this name."""
         return f"{self.group} {place(message)} {(message.headers or {}).get('kafka_timestamp', '')}"
 
-    def must_store(self, message: Message) -> bool:
-        return bool(self.storing) and partition_of(message) in self.storing
+    def suspect_partition(self, message: Message) -> str | None:
+        """Returns the message's partition if its records must be stored."""
+        return partition if self.storing and (partition := partition_of(message)) in self.storing else None
 
-    async def store(self, record: Message, message: Message) -> Outcome:
-        """`message` is the record's, or what an override of process_batch() has made of that."""
+    async def store(self, partition: str, message: Message) -> Outcome:
+        """`message` is that of a record, or what an override of process_batch() has made of it."""
         try:
             is_new = await self.consumer._put(message, None)
         except Exception as error:
-            note_record(error, record.headers)
+            note_record(error, message.headers)
             raise
         if is_new:
-            self.ending.add(partition_of(record))
+            self.ending.add(partition)
             self.has_stored = True
         return "not_taken"
 

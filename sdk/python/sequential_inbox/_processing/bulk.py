@@ -6,6 +6,7 @@ The handler's error can name the bad message in `about`. That *hint* shortens th
 import logging
 import math
 from collections.abc import Iterable
+from functools import partial
 from itertools import compress
 from operator import attrgetter
 from typing import Any
@@ -64,8 +65,9 @@ class Lists(Batches):
         """
         isolation = self.consumer.isolation
         while True:  # each round has a stricter level
+            attempt = partial(self.run_list, group, isolation)
             try:
-                return await self.run_list(group, isolation)
+                return await (attempt() if isolation == self.consumer.isolation else self.consumer._turns.run(attempt))
             except StricterIsolation as request:
                 isolation = request.level
 
@@ -95,6 +97,7 @@ class Lists(Batches):
             if level := stricter_isolation(error, isolation):
                 raise StricterIsolation(level) from error
             group[0].has_conflicted = is_conflict(error)
+            consumer._turns.note_failure(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
                 probe_outage(group)

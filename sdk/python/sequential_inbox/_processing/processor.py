@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
+from functools import partial
 from weakref import WeakValueDictionary
 
 from .._inbox.deadline import Deadline
@@ -37,6 +38,7 @@ from .list_length import ListLength
 from .permits import Semaphore, semaphore_of
 from .policy import Handler
 from .telemetry import Span, with_trace
+from .turns import Turns
 from .variables import Variables, variables_of, with_variables
 
 # A delay of 0 would only end the lease, and the message would run again at once, in a busy loop (W9).
@@ -112,6 +114,8 @@ class Processor(HandlerRunner[Handler]):
         # For each reason, the first failed list whose messages have then all succeeded. Only that one is logged.
         self._vain_searches: dict[str, Search] = {}
         self._list_length = ListLength(self.batch_size)
+        # The application has not chosen its concurrency for an isolation level that the client has raised.
+        self._turns = Turns(self._style)
 
     @abstractmethod
     def _pool_size(self) -> float:
@@ -141,7 +145,8 @@ class Processor(HandlerRunner[Handler]):
         try:
             with span:
                 while outcome is None:
-                    outcome = await self._take_and_handle(job, span)
+                    attempt = partial(self._take_and_handle, job, span)
+                    outcome = await (attempt() if job.isolation == self.isolation else self._turns.run(attempt))
         except BaseException as error:
             if job.is_handed_over(error):
                 span.end("repeated")
@@ -179,6 +184,7 @@ class Processor(HandlerRunner[Handler]):
                 return await self._postpone(arguments, delay)
             span.fail(error)
             job.has_conflicted = is_conflict(error)
+            self._turns.note_failure(error)
             if is_outage:
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
             elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):

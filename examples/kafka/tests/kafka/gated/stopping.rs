@@ -8,6 +8,7 @@ use super::Scene;
 use crate::instance::{Instance, Language};
 
 const UNFINISHED: &str = "finish_on_stop could not finish all records, and leaves some to Kafka";
+const LEFT_STORED: &str = "finish_on_stop could not finish the stored records";
 
 /// A job that finishes what it has read, however long that takes.
 fn job() -> Scene {
@@ -68,9 +69,8 @@ fn a_job_that_stops_at_its_last_record_finishes_all() {
     assert!(scene.topic.is_acknowledged() && !instance.log().contains("to Kafka"));
 }
 
-#[test]
-fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start() {
-    let scene = &mut job();
+/// Stops a job at its third start, while the first of its stored records runs. Returns its log.
+fn stop_at_third_start(scene: &mut Scene, shutdown_seconds: u32, others: &str) -> String {
     let gate = scene.shut('!');
     scene.send_ids(0, "a-0! a-1 a-2");
     scene.set("SHUTDOWN_SECONDS", 0);
@@ -80,16 +80,36 @@ fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start() {
         scene.stop();
         scene.end_sessions("instance%");
     }
-    scene.set("SHUTDOWN_SECONDS", 3600);
+    scene.set("SHUTDOWN_SECONDS", shutdown_seconds);
     scene.start_instance();
     scene.wait_for_rows("inbox.inbox_messages", 3);
     scene.wait_until_blocked_by(&gate);
     scene.instances[0].signal(Signal::SIGTERM);
     let mut instance = stopping(scene);
+    scene.execute(&format!(
+        "SELECT inbox.inbox_put('orders', id, id, payload_text => payload) FROM (VALUES {others}) AS it (id, payload)"
+    ));
     drop(gate);
     assert!(instance.wait().success());
     assert!(instance.log().contains("this is the third start"));
+    instance.log()
+}
+
+#[test]
+fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start() {
+    let scene = &mut job();
+    let log = stop_at_third_start(scene, 3600, "('x', 'later'), ('y', 'later')");
     assert_eq!(scene.effects(), "a-0 a-1 a-2");
+    assert!(!log.contains(LEFT_STORED));
+}
+
+#[test]
+fn a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back() {
+    let scene = &mut job();
+    scene.set("LEASE_SECONDS", 3600);
+    let log = stop_at_third_start(scene, 3, "('x', 'hang')");
+    assert!(log.contains(LEFT_STORED));
+    scene.wait_for_rows("inbox.inbox_poll('orders') WHERE id = 'x'", 1);
 }
 
 #[test]
