@@ -69,7 +69,7 @@ test("24 concurrent increments at SERIALIZABLE give 24, and use no attempt", asy
   assert.deepEqual(await column("SELECT n FROM counter"), [24]);
 });
 
-test("after a serialization failure, the handlers that ask for their level take turns", async () => {
+test("after serialization failures, the handlers that ask for their level take turns", async () => {
   await pool.query("CREATE TABLE hot AS SELECT 0 AS n");
   const consumer = billing(async (db) => {
     await db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
@@ -78,6 +78,19 @@ test("after a serialization failure, the handlers that ask for their level take 
   const outcomes = await consumer.processBatch(Array.from({ length: 100 }, (_, id) => ({ id })));
   const conflicts = outcomes.filter((it) => it !== "processed").length;
   assert(conflicts > 0 && conflicts < 25, `${conflicts} conflicts`);
+});
+
+test("after a single serialization failure, they still run side by side", async () => {
+  let [running, most] = [0, 0];
+  const consumer = billing(async (db, { id }) => {
+    await db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+    if (id === "conflict") await db.query("DO $$ BEGIN RAISE serialization_failure; END $$");
+    most = Math.max(most, ++running);
+    await db.query("SELECT pg_sleep(0.1)").finally(() => running--);
+  });
+  assert.equal(await consumer.process({ id: "conflict" }), "retry");
+  await Promise.all([1, 2, 3, 4].map((id) => consumer.process({ id })));
+  assert(most > 1);
 });
 
 const bookLevel = (db: pg.PoolClient): Promise<unknown> => db.query("INSERT INTO ledger (message_id) SELECT current_setting('transaction_isolation')");

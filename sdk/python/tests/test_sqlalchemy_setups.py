@@ -178,7 +178,7 @@ def test_a_handler_gets_the_isolation_level_that_it_asks_its_session_for(stack: 
 
 
 @mark.parametrize("name", SQLALCHEMY)
-def test_after_a_serialization_failure_the_handlers_that_ask_for_their_level_take_turns(name: str) -> None:
+def test_after_serialization_failures_the_handlers_that_ask_for_their_level_take_turns(name: str) -> None:
     async def handle(session: Any, _: Message) -> None:
         await settled(session.connection(execution_options={"isolation_level": "REPEATABLE READ"}))
         await wide.execute(session, "UPDATE hot SET n = n + 1 FROM pg_sleep(0.005) RETURNING n")

@@ -117,7 +117,7 @@ class Service:
             return
         self.reader.cancel()
         self.halting.set()
-        log.info("%s: the shutdown_timeout has passed, and Kafka redelivers an unfinished poll", self.consumer.name)
+        log.info("%s: the shutdown_timeout has passed, and the unfinished messages will run again", self.consumer.name)
         # Wait only until the cancelled handlers' transactions have ended. Other tasks may be waiting for a connection.
         for _ in range(round(PROMPT_SECONDS / TICK_SECONDS)):
             if not self.reader.transactions:

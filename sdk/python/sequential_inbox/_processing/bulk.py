@@ -106,6 +106,8 @@ class Lists(Batches):
             log.info("%s: a list of %d messages is rolled back after %s", consumer.name, len(group), reason)
             log_text(consumer.name, "a list", error)
             return []
+        if isolation != consumer.isolation:
+            consumer._turns.note_success()
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         span.end(*outcomes)
         return outcomes

@@ -170,6 +170,8 @@ class Processor(HandlerRunner[Handler]):
                     stage = Stage.DONE
                     await self._done(transaction)
                     stage = Stage.COMMIT
+            if job.isolation != self.isolation:
+                self._turns.note_success()
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
             if self._is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):

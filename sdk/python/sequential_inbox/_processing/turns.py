@@ -1,6 +1,7 @@
-"""Lets the handlers that have asked for a stricter isolation level run one after the other, for a while after a conflict.
+"""Lets the handlers that have asked for a stricter isolation level run one after the other, for a while after conflicts.
 
-Those that change the same row would otherwise keep failing each other, until an unlucky message is a dead letter.
+Those that change the same row would otherwise keep failing each other, until an unlucky message is a dead letter. It takes
+two serialization failures in a row, because a single one can be chance, and must not cost the concurrency.
 """
 
 import math
@@ -24,11 +25,18 @@ class Turns:
     def __init__(self, style: Style) -> None:
         self.style, self.lock = style, threading.Lock()
         self.ends_at = -math.inf
+        self.has_conflicted = False
         self.last: Event | None = None  # is set at the end of the transaction that has come last
 
+    def note_success(self) -> None:
+        self.has_conflicted = False
+
     def note_failure(self, error: BaseException) -> None:
-        if sqlstate(error) == SERIALIZATION_FAILURE:
+        if sqlstate(error) != SERIALIZATION_FAILURE:
+            return
+        if self.has_conflicted:
             self.ends_at = time.monotonic() + AFTER_CONFLICT_SECONDS
+        self.has_conflicted = True
 
     async def run(self, transact: Callable[[], Awaitable[T]]) -> T:
         ended = self.style.event()

@@ -141,13 +141,14 @@ class IsolationRequestsTest extends WithApplication {
     }
 
     /** The second message comes while the handler of the first is running. */
-    @Test
-    void afterASerializationFailureHandlersTakeTurns() throws Exception {
+    @ParameterizedTest
+    @ValueSource(ints = {1, 2})
+    void afterTwoSerializationFailuresHandlersTakeTurns(int conflicts) throws Exception {
         var second = new CompletableFuture<Thread>();
         var policy = new Inbox.Policy(3, Duration.ofHours(1), Duration.ofSeconds(30), null);
-        var consumer = inbox.consumer("turns", policy, message -> {
+        var consumer = inbox.consumer("turns " + conflicts, policy, message -> {
             app.getBean(Service.class).unnamed();
-            if (message.id().equals("conflict")) throw new SQLException("could not serialize access", "40001");
+            if (message.id().startsWith("conflict")) throw new SQLException("could not serialize access", "40001");
             if (!message.id().equals("first")) return;
             var thread = second.get();
             thread.start();
@@ -156,10 +157,10 @@ class IsolationRequestsTest extends WithApplication {
         });
         var call = new FutureTask<>(() -> consumer.process(message("second")));
         second.complete(new Thread(call));
-        assertEquals(RETRY, consumer.process(message("conflict")));
+        for (var it = 0; it < conflicts; it++) assertEquals(RETRY, consumer.process(message("conflict " + it)));
         assertEquals(PROCESSED, consumer.process(message("first")));
         call.get();
-        assertEquals(List.of("has waited"), takeLedger());
+        assertEquals(List.of(conflicts == 2 ? "has waited" : "has overtaken"), takeLedger());
     }
 
     private static boolean isWaitingForItsTurn(Thread thread) {
