@@ -189,6 +189,29 @@ def test_after_serialization_failures_the_handlers_that_ask_for_their_level_take
     assert 75 < outcomes.count("processed") < 100
 
 
+@mark.parametrize("name", SQLALCHEMY)
+def test_they_run_side_by_side_after_one_failure_of_their_own_and_any_number_at_the_consumers_level(name: str) -> None:
+    running: set[object] = set()
+    counts: list[int] = []
+
+    async def handle(session: Any, message: Message) -> None:
+        if message.type == "asks":
+            await settled(session.connection(execution_options={"isolation_level": "REPEATABLE READ"}))
+        if message.payload == b"conflict":
+            await wide.execute(session, "DO $$ BEGIN RAISE serialization_failure; END $$")
+        running.add(message.id)
+        counts.append(len(running))
+        await wide.execute(session, "SELECT pg_sleep(0.3)")
+        running.remove(message.id)
+
+    with started(name, size=6) as wide:
+        consumer = wide.consumer("plain", handle, concurrency=4)
+        for message_id, kind in ("a", "other"), ("b", "other"), ("c", "asks"):
+            assert wide.run(consumer.process(Message(message_id, type=kind, payload=b"conflict"))) == "retry"
+        assert wide.run(consumer.process_batch([Message(it, type="asks") for it in "defg"])) == ["processed"] * 4
+    assert max(counts) > 1
+
+
 @mark.parametrize("way", ["single", "batch", "list"])
 def test_only_the_call_that_asks_for_an_isolation_level_gets_it(stack: Stack, way: str) -> None:
     """The call that asks then fails, so that a list is split into parts for which the handler does not ask."""

@@ -97,7 +97,8 @@ class Lists(Batches):
             if level := stricter_isolation(error, isolation):
                 raise StricterIsolation(level) from error
             group[0].has_conflicted = is_conflict(error)
-            consumer._turns.note_failure(error)
+            if isolation != consumer.isolation:
+                consumer._turns.note_failure(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
                 probe_outage(group)

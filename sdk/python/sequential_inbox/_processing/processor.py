@@ -186,7 +186,8 @@ class Processor(HandlerRunner[Handler]):
                 return await self._postpone(arguments, delay)
             span.fail(error)
             job.has_conflicted = is_conflict(error)
-            self._turns.note_failure(error)
+            if job.isolation != self.isolation:
+                self._turns.note_failure(error)
             if is_outage:
                 outcome = await self._postpone(arguments, OUTAGE_DELAY)
             elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):
