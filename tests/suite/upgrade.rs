@@ -161,7 +161,11 @@ mod slow {
                  CREATE VIEW metrics AS SELECT * FROM inbox_metrics();
                  CREATE VIEW skips AS SELECT inbox_skip(0)",
             );
-            for removed in ["buffered_message", "inbox_status()"] {
+            let dropped: &[&str] = match release.format {
+                "0.3" => &[], // the only format that has neither
+                _ => &["buffered_message", "inbox_status()"],
+            };
+            for removed in dropped {
                 database.execute(&format!("CREATE VIEW outdated AS SELECT * FROM {removed}"));
                 let error = database.observer().batch_execute(UPDATE).unwrap_err();
                 let error = server_error(&error);
