@@ -3,7 +3,7 @@
 #     docker build --build-arg PG=17 --tag postgres-inbox .
 ARG PG=18
 
-FROM rust:1.95-slim AS rust
+FROM rust:1.100-slim AS rust
 
 FROM postgres:$PG AS build
 COPY --from=rust /usr/local/cargo /root/.cargo

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A throwaway Kafka for the guides. It installs Java and Maven if they are missing, and downloads the broker.
+# A throwaway Kafka for the guides. It needs Java and Maven, and downloads the broker.
 #
 #     scripts/kafka.sh start TOPIC…                 runs a broker with these topics; Ctrl-C ends it, and deletes its data
 #     scripts/kafka.sh send TOPIC KEY ID PAYLOAD    sends one record, with ID in the header `id`

@@ -11,12 +11,13 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-latest
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/languages
       - run: make release
       # This fails if the tag is not the version in Cargo.toml.
       - run: mv "target/package/${GITHUB_REF_NAME#v}" files

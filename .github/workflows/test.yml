@@ -19,7 +19,7 @@ jobs:
     runs-on: ubuntu-latest
     # Warnings are errors, and each version of Rust brings new ones. The scripts install Debian's packages.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --shm-size=1g
     timeout-minutes: 90
     strategy:
@@ -36,8 +36,10 @@ jobs:
         with: { fetch-depth: 0 } # the released clients are built from the history
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # Debian 12 has only PostgreSQL 15 and Node 18, so make gets newer ones from conda-forge.
+      # Debian 12 has only PostgreSQL 15, so make gets newer ones from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/languages
+        if: matrix.tier == 'test-more'
       - uses: actions/cache@v4
         with:
           key: ${{ matrix.tier }}-pg${{ matrix.pg }}-${{ hashFiles('Cargo.lock', '**/pom.xml', '.github/workflows/test.yml') }}
@@ -68,5 +70,5 @@ jobs:
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl git make
       - uses: actions/checkout@v4
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - run: make demo

@@ -183,8 +183,9 @@ pub(crate) fn line(queue: &[Queued], unprocessed: i64) -> Markup {
 
 /// Pairs up the first and the last position of each range.
 fn ranges(bounds: &[i64], status: &'static str) -> Vec<(i64, i64, &'static str)> {
-    let ranges = bounds.chunks_exact(2);
-    ranges.map(|it| (it[0], it[1], status)).collect()
+    let (pairs, _) = bounds.as_chunks();
+    let ranges = pairs.iter().map(|&[first, last]| (first, last, status));
+    ranges.collect()
 }
 
 /// Puts ranges in order, and gives the positions between them, from `start` on, a status of their own.

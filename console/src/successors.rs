@@ -59,9 +59,9 @@ fn by_place(line: &[InLine], selected: &HashSet<i64>, rules: &LineRules) -> Vec<
             if Some(position) < rules.next_position {
                 continue;
             }
-            for range in rules.ahead.chunks_exact(2) {
-                if (range[0]..=range[1]).contains(&expected) {
-                    expected = range[1] + 1;
+            for &[first, last] in rules.ahead.as_chunks().0 {
+                if (first..=last).contains(&expected) {
+                    expected = last + 1;
                 }
             }
             will_run &= position <= expected;

@@ -27,20 +27,22 @@ LIBCLANG_PATH=$mocks refuses "libclang-cpp without libclang" 'installing libclan
 mock cc "exec $(command -v cc) -nostdinc \"\$@\""
 refuses "a C compiler without headers" 'installing gcc libc6-dev.*needs a C compiler' need cc
 
-mock javac 'echo javac 11.0.25'
-refuses "Java 11" 'installing default-jdk-headless.*needs a JDK 17' need javac
+mock javac 'echo javac 21.0.9'
+refuses "Java 21" '^error: this needs a JDK 25' need javac
 
-mock mvn 'echo Apache Maven 3.9.9; echo Java version: 1.8.0_432'
-refuses "Maven on Java 8" 'needs Maven.*JAVA_HOME' need mvn
+mock mvn 'echo Apache Maven 3.10.3; echo Java version: 17.0.17'
+refuses "Maven on Java 17" 'needs Maven.*JAVA_HOME' need mvn
 
-mock node 'echo v12.22.9'
+mock node 'echo v24.11.0'
+refuses "an old Node" 'needs Node.js 26' need npm
+
 mock python3 'echo Python 3.9.2'
-refuses "an old Node and an old Python at once" 'needs Node.js 18 or later with npm, Python 3.11' need npm venv
+refuses "an old Python" 'needs Python 3.15' need venv
 
 mock shellcheck 'exit 127'
 refuses "a shim without its program" 'installing shellcheck.*needs shellcheck' need shellcheck
 
-mock rustc 'echo rustc 1.63.0'
+mock rustc 'echo rustc 1.99.0'
 refuses "an old Rust" "needs Rust $rust_version" need_rust
 
 mock clippy-driver 'exit 1'

@@ -13,6 +13,6 @@ build_java() {
     need javac jdbc
     mkdir -p "$folder"
     ln --symbolic --force --target-directory="$folder" /usr/share/java/{postgresql,HikariCP,slf4j-api,slf4j-nop}.jar
-    javac -encoding UTF-8 -Xlint:all,-path -Werror -cp "$folder/*" -d "$folder" \
+    javac -Xlint:all,-path -Werror -cp "$folder/*" -d "$folder" \
         examples/java/Consumer.java "$drivers/Driver.java"
 }

@@ -14,17 +14,15 @@ declare -A packages_of=(
     [chromium]='chromium chromium-driver'
     [dh]=debhelper
     [dpkg-buildpackage]=dpkg-dev
-    [javac]=default-jdk-headless
     [jdbc]='libpostgresql-jdbc-java libhikaricp-java libslf4j-java'
     [libclang]=libclang-dev
-    [mvn]=maven
-    [npm]='nodejs npm'
     [pgxn]=pgxnclient
-    [pip]=python3-pip
     [promtool]=prometheus
     [rabbitmq]=rabbitmq-server
-    [venv]='python3 python3-venv'
 )
+
+# Debian's packages of these are too old, so make does not install them.
+newer_than_debian='go javac mvn npm venv'
 
 # need NAME…: installs those of these tools that do not work, or fails with a line that names them. It tries them again
 # afterwards, because the system's package can be too old, or come later in the PATH.
@@ -32,6 +30,7 @@ need() {
     local name missing=() wanted=() problems=
     for name in $(printf '%s\n' "$@" | sort -u); do
         works "$name" && continue
+        [[ " $newer_than_debian " != *" $name "* ]] || fail "this needs ${description_of[$name]}, first in the PATH"
         missing+=("$name")
         read -ra wanted <<<"${wanted[*]} ${packages_of[$name]:-$name}"
     done
@@ -43,17 +42,6 @@ need() {
         works "$name" || problems+=", ${description_of[$name]:-$name}"
     done
     [ -z "$problems" ] || fail "this needs ${problems#, }. $advice"
-}
-
-# Our package runs on the Node of Debian 12. The ORMs, the Kafka client and the linter do not.
-need_newer_node() {
-    ! works newer-node || return 0
-    have micromamba ||
-        fail "this needs Node.js 22.22 or later: install it, or micromamba, with which make gets it from conda-forge"
-    conda_install "$target/tools/node" 'nodejs>=22.22,<23'
-    mkdir -p "$target/tools/bin"
-    ln --symbolic --force --target-directory="$target/tools/bin" ../node/bin/{node,npm,npx}
-    hash -r
 }
 
 # conda_install FOLDER PACKAGE: needs no root.

@@ -8,11 +8,12 @@ rust_version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 # shellcheck disable=SC2034 # packages.sh uses it
 declare -A description_of=(
     [cc]="a C compiler with the C library's headers"
-    [javac]='a JDK 17 or later'
+    [go]='Go 1.27 or later'
+    [javac]='a JDK 25 or later'
     [libclang]="libclang with Clang's headers (LIBCLANG_PATH can name it)"
-    [mvn]='Maven 3.6.3 or later on a JDK 17 or later (see JAVA_HOME)'
-    [npm]='Node.js 18 or later with npm'
-    [venv]='Python 3.11 or later with venv'
+    [mvn]='Maven 3.10 or later on a JDK 25 or later (see JAVA_HOME)'
+    [npm]='Node.js 26 or later with npm'
+    [venv]='Python 3.15 or later with venv'
 )
 
 # works NAME
@@ -21,22 +22,21 @@ works() {
     cc) runs_c -x c - <<<$'#include <stdio.h>\nint main(void) { return puts("") == EOF; }' ;;
     chromium) chromedriver --version ;;
     clippy) clippy-driver --version ;;
-    go) go version | is_at_least 1.26 ;;
-    javac) javac --version | is_at_least 17 && java --version | is_at_least 17 ;;
+    go) go version | is_at_least 1.27 ;;
+    javac) javac --version | is_at_least 25 && java --version | is_at_least 25 ;;
     jdbc) ls --dereference /usr/share/java/{postgresql,HikariCP,slf4j-api,slf4j-nop}.jar ;;
     libclang) working_libclang ;;
     libpq-dev) runs_c -x c - -lpq <<<'int PQlibVersion(void); int main(void) { return !PQlibVersion(); }' ;;
     mvn)
         local versions
-        versions=$(mvn --batch-mode --version) && grep -o 'Apache Maven.*' <<<"$versions" | is_at_least 3.6.3 &&
-            grep '^Java version' <<<"$versions" | is_at_least 17
+        versions=$(mvn --batch-mode --version) && grep -o 'Apache Maven.*' <<<"$versions" | is_at_least 3.10 &&
+            grep '^Java version' <<<"$versions" | is_at_least 25
         ;;
-    newer-node) node --version | is_at_least 22.22 ;;
     nginx) nginx -v ;;
-    npm) node --version | is_at_least 18 && npm --version ;;
+    npm) node --version | is_at_least 26 && npm --version ;;
     openssl) openssl version ;;
     rust) cargo --version && rustc --version | is_at_least "$rust_version" ;;
-    venv) python3 --version | is_at_least 3.11 && python3 -c 'import ensurepip, ssl, venv' ;;
+    venv) python3 --version | is_at_least 3.15 && python3 -c 'import ensurepip, ssl, venv' ;;
     # These two cannot be started just to ask.
     dh) have dh ;;
     rabbitmq) [ -x "${RABBITMQ_SERVER:-/usr/lib/rabbitmq/bin/rabbitmq-server}" ] ;;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Debian packages that package.sh has made (G13). Checks both with lintian, and looks at the extension's files and
 # dependencies. Then check-package-inside.sh installs, uses and removes the extension in a new Debian. With the folder of a
-# release as argument, check-release-inside.sh then runs both packages and the Python wheel there.
+# release as argument, check-release-inside.sh then runs both packages there.
 
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/chroot.sh
@@ -60,10 +60,7 @@ as_root cp "$package" "$root/scripts/release/check-package-inside.sh" "$debian/t
 inside none /tmp/check-package-inside.sh "/tmp/$(basename "$package")" "$PG" "$(project_version)"
 [ -n "$release" ] || exit 0
 
-heading "both packages and the wheel"
-need pip
-install_inside python3-venv curl iproute2 systemd
-cp "$console" scripts/release/check-release-inside.sh examples/{setup.sql,python/worker.py} "$debian/tmp/"
-pip download --quiet --disable-pip-version-check --only-binary=:all: --dest "$debian/tmp/wheels" \
-    --python-version "$(inside none python3 -c 'import platform; print(platform.python_version())')" "$release"/*.whl
+heading "both packages"
+install_inside curl iproute2 systemd
+cp "$console" scripts/release/check-release-inside.sh "$debian/tmp/"
 inside none /tmp/check-release-inside.sh "$PG"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# check-package.sh runs this as root in a new Debian without Rust and without a network. The two Debian packages and the
-# wheel in /tmp must give a running inbox, a worker and the console.
+# check-package.sh runs this as root in a new Debian without Rust and without a network. The two Debian packages in
+# /tmp must give a running inbox and the console.
 #
 #     check-release-inside.sh MAJOR
 
@@ -29,17 +29,7 @@ apt-get install -q -y --no-install-recommends ./*.deb >/dev/null
 pg_createcluster --start "$1" release -- --auth=trust --no-sync >/dev/null
 export DATABASE_URL=postgres://postgres@127.0.0.1/postgres
 sql() { psql "$DATABASE_URL" --no-psqlrc --quiet --tuples-only --no-align --set=ON_ERROR_STOP=1 "$@"; }
-ledger() { sql --command="SELECT '[' || string_agg(message_id, ' ' ORDER BY entry) || ']' FROM ledger"; }
-sql --output=/dev/null --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox' --file=setup.sql
-
-# The example delivers evt-1, evt-2 and evt-1 again, and then must find a stored message.
-python3 -m venv venv
-venv/bin/pip install --quiet --disable-pip-version-check --no-index --find-links wheels sequential-inbox
-venv/bin/python worker.py &
-eventually evt-2 ledger
-sql --output=/dev/null --command="SELECT inbox.inbox_put('billing', 'evt-3', payload_text => '{}')"
-eventually '[evt-1 evt-2 evt-3]' ledger
-echo "ok the worker of the wheel has processed each message once"
+sql --output=/dev/null --command='CREATE SCHEMA inbox; CREATE EXTENSION sequential_inbox SCHEMA inbox'
 
 # systemd does not run here, but it can read the unit.
 unit=sequential-inbox-console.service

@@ -74,13 +74,15 @@ check_kafka_guide() {
     say "ok $crate.crate builds the Kafka service of docs/rust.md"
 }
 
-# check-package.sh installs the wheel.
 check_python() {
-    local archive=sequential_inbox-$version.tar.gz
-    make_venv venv
-    venv/bin/pip install --quiet --disable-pip-version-check "$release/$archive"
+    local archive
     cp "$root/examples/python/worker.py" .
-    check_worker "$archive" venv/bin/python worker.py
+    for archive in "sequential_inbox-$version"{.tar.gz,-py3-none-any.whl}; do
+        rm -rf venv
+        make_venv venv
+        venv/bin/pip install --quiet --disable-pip-version-check "$release/$archive"
+        check_worker "$archive" venv/bin/python worker.py
+    done
 }
 
 check_node() {

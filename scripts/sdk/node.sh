@@ -23,7 +23,6 @@ build() (
     mkdir -p "$work" "$programs"
     exec 9>"$work/lock"
     flock 9
-    need_newer_node # for the Kafka service, whose libraries this build installs
     state=$(sha256sum "$this_script" "${sources[@]}" "${examples[@]}")
     [ "$state" != "$(cat "$programs/built" 2>/dev/null)" ] || [ ! -f "$work/$tarball" ] || return 0
 
@@ -42,9 +41,8 @@ build() (
 
 lint() {
     local oxlint=$target/lint/node_modules/.bin/oxlint
-    need_newer_node
     build
-    [ -x "$oxlint" ] || npm install --silent --prefix "$target/lint" oxlint@1.98.0
+    [ -x "$oxlint" ] || npm install --silent --prefix "$target/lint" oxlint@1.101.0
     "$oxlint" --deny-warnings sdk/node examples console tests
 }
 
@@ -87,7 +85,6 @@ package)
     ;;
 test)
     . scripts/lib/on-server.sh
-    need_newer_node
     test_package
     test_manual
     ;;

@@ -9,5 +9,5 @@
 need nginx openssl curl chromium
 if [ ! -f "$target/axe/node_modules/axe-core/axe.min.js" ]; then
     need npm
-    npm install --silent --no-audit --no-fund --prefix "$target/axe" axe-core@4.14.1
+    npm install --silent --no-audit --no-fund --prefix "$target/axe" axe-core@4.14.2
 fi

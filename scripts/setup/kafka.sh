@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Installs Java and Maven if they are missing, and downloads the Kafka broker. Prints its folder. Each program that needs
-# it runs this, also at the same time.
+# Downloads the Kafka broker with Maven, and prints its folder. Each program that needs it runs this, also at the same time.
 
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/java.sh

@@ -17,6 +17,7 @@ build_rust() {
     sed -i '/^default-run/d; /^rdkafka/ s/ features = \[/&"ssl", /' examples/kafka/Cargo.toml
     printf '\n[[bin]]\nname = "service-of-last-release"\npath = "src/main.rs"\n' >>examples/kafka/Cargo.toml
     cp "$root/Cargo.lock" .
+    unset RUSTC_WORKSPACE_WRAPPER # released code cannot follow a newer clippy
     CARGO_TARGET_DIR=$target cargo build --quiet "${other_crates[@]}" --bin service-of-last-release
     cp "$target/debug/service-of-last-release" "$1"
 }

@@ -10,11 +10,7 @@ module=github.com/burningalchemist/sql_exporter@v0.0.0-20260928100718-e19ac2aef3
 program=$target/tools/bin/sql_exporter
 
 [ ! "$program" -nt "$this_script" ] || exit 0
-if ! works go; then
-    have micromamba || fail "this needs Go 1.26 or later: install it, or micromamba, with which make gets it from conda-forge"
-    conda_install "$target/tools/go" 'go-nocgo>=1.26'
-    PATH=$target/tools/go/bin:$PATH
-fi
+need go
 
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT

@@ -16,7 +16,7 @@ test("Drizzle, Kysely, cursors and callbacks write in the handler's transaction"
   const consumer = billing(async (db, message) => {
     await drizzle(db).execute(sql`INSERT INTO ledger (message_id) VALUES ('drizzle')`);
     // Kysely releases the connection after each query.
-    const dialect = new PostgresDialect({ pool: { connect: async () => db, end: async () => {} } });
+    const dialect = new PostgresDialect({ pool: { connect: async () => db, end: async () => {}, options: {} } });
     await new Kysely<{ ledger: { message_id: string } }>({ dialect }).insertInto("ledger").values({ message_id: "kysely" }).execute();
     const cursor = db.query(new Cursor("SELECT message_id FROM ledger ORDER BY entry"));
     const [row] = await cursor.read(1);

@@ -9,13 +9,13 @@ from contextlib import nullcontext
 
 from ._inbox.message import Message, Outcome
 from ._inbox.styles import Event, Tasks, Threads, finish
-from ._processing.policy import MAX_MESSAGES, Handler, check_count, unwrap_bulk
+from ._processing.policy import MAX_MESSAGES, AnyHandler, check_count, unwrap_bulk
 from ._scheduler.scheduler import Scheduler
 from ._workers.signals import stop_for_work
 from ._workers.workers import Process, Workers
 
 
-class AnyStyle(Scheduler[Handler]):
+class AnyStyle[Handler: AnyHandler](Scheduler[Handler]):
     """What Blocking and Async share."""
 
     def __post_init__(self) -> None:
@@ -44,7 +44,7 @@ class AnyStyle(Scheduler[Handler]):
                 self._works.remove(work)
 
 
-class Blocking(AnyStyle[Handler]):
+class Blocking[Handler: AnyHandler](AnyStyle[Handler]):
     _style = Threads()
 
     def __post_init__(self) -> None:
@@ -87,7 +87,7 @@ class Blocking(AnyStyle[Handler]):
         finish(self._work(process if self._overrides("process") else self._process, concurrency, stop))
 
 
-class Async(AnyStyle[Handler]):
+class Async[Handler: AnyHandler](AnyStyle[Handler]):
     _style = Tasks()
 
     async def process(self, message: Message) -> Outcome:

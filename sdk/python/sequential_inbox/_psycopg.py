@@ -122,7 +122,7 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
 
 
 def should_drain(pool: object, error: BaseException, deadline: Deadline) -> bool:
-    """Returns whether to replace all connections of the pool, which psycopg_pool can do since version 3.3.
+    """Returns whether to replace all connections of the pool.
 
     If BEGIN fails at once, the connection has died in the pool, and probably the others too. Each would fail one more call.
     """

@@ -5,12 +5,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic
+from typing import Any
 
 from sqlalchemy import Connection, Engine, NullPool, QueuePool
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
-from typing_extensions import TypeVar  # SQLAlchemy needs it too
 
 from ._consumer import Async, Blocking
 from ._inbox.deadline import Deadline
@@ -22,19 +21,17 @@ from ._processing.sessions import NewSession, begin, check_private_members, limi
 
 __all__ = ["AsyncConsumer", "Consumer"]
 
-_Source = TypeVar("_Source")
-_Sync = TypeVar("_Sync", bound=Engine | sessionmaker[Any], default=Engine)
-_Async = TypeVar("_Async", bound=AsyncEngine | async_sessionmaker[Any], default=AsyncEngine)
-
 
 # The fields of a dataclass begin with those of its last base, so this makes `engine` the first argument.
 @dataclass
-class _WithEngine(Generic[_Source]):
-    engine: _Source
+class _WithEngine[Source]:
+    engine: Source
 
 
 @dataclass
-class Consumer(Blocking[Callable[[Session, Message], object]], _WithEngine[_Sync]):
+class Consumer[Source: Engine | sessionmaker[Any] = Engine](
+    Blocking[Callable[[Session, Message], object]], _WithEngine[Source]
+):
     """Consumer(engine, name, handle, …) works like sequential_inbox.Consumer. `engine` can also be a sessionmaker."""
 
     def __post_init__(self) -> None:
@@ -63,7 +60,9 @@ class Consumer(Blocking[Callable[[Session, Message], object]], _WithEngine[_Sync
 
 
 @dataclass
-class AsyncConsumer(Async[Callable[[AsyncSession, Message], Awaitable[object]]], _WithEngine[_Async]):
+class AsyncConsumer[Source: AsyncEngine | async_sessionmaker[Any] = AsyncEngine](
+    Async[Callable[[AsyncSession, Message], Awaitable[object]]], _WithEngine[Source]
+):
     """AsyncConsumer(engine, name, handle, …) is a Consumer for asyncio. `engine` can also be an async_sessionmaker."""
 
     def __post_init__(self) -> None:

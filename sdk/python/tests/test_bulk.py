@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from psycopg import AsyncConnection, Connection
 from psycopg_pool import AsyncConnectionPool, ConnectionPool
@@ -13,6 +13,9 @@ from sqlalchemy import event
 
 from stacks import NAMES, SQLALCHEMY, started
 from support import book, ledger, messages, transactions
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 closed_pool: ConnectionPool[Any] = ConnectionPool(open=False)
 
@@ -37,6 +40,10 @@ class Books:
     @bulk
     def method(self, db: Connection, given: list[Message]) -> None:
         self.static_method(db, given)
+
+    @bulk
+    def with_unimported_type(self, db: Connection, given: Sequence[Message]) -> None:
+        self.static_method(db, list(given))
 
     @bulk
     @classmethod
@@ -95,7 +102,7 @@ def test_a_dispatcher_can_pass_its_list_to_a_bulk_handler() -> None:
     assert (ledger(), transactions()) == (list("abcd"), 1)
 
 
-@mark.parametrize("member", ["method", "class_method", "static_method", "function"])
+@mark.parametrize("member", ["method", "with_unimported_type", "class_method", "static_method", "function"])
 def test_a_member_of_a_class_gets_lists(member: str) -> None:
     with started("pool") as stack:
         assert Consumer(stack.source, "plain", getattr(Books(), member)).process_batch(messages()) == ["processed"] * 4

@@ -21,7 +21,7 @@ class Counted:
     def __init__(self, coroutine: Coroutine[Any, Any, object], waits: int, cancel: Callable[[], None]) -> None:
         self.coroutine, self.waits, self.cancel = coroutine, waits, cancel
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         step: Callable[[], object] = lambda: self.coroutine.send(None)
         for number in count():
             try:

@@ -115,7 +115,7 @@ def test_a_sessionmaker_that_could_write_outside_the_transaction_is_refused() ->
 def test_a_version_without_a_private_member_is_refused(member: str, monkeypatch: MonkeyPatch) -> None:
     check_private_members.cache_clear()
     monkeypatch.delattr(f"sqlalchemy.{member}")
-    with raises(RuntimeError, match=f"SQLAlchemy {__version__} lacks {member.partition('.')[2]}.* 2.0.36 to"):
+    with raises(RuntimeError, match=f"SQLAlchemy {__version__} lacks {member.partition('.')[2]}.* 2.0.59 to"):
         inbox.Consumer(create_engine("postgresql+psycopg2://"), "plain", print)
 
 

@@ -9,7 +9,7 @@
   <version>1</version>
 
   <properties>
-    <maven.compiler.release>17</maven.compiler.release>
+    <maven.compiler.release>25</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <bare>true</bare>
     <uncompiled>%regex[.*(Kafka|Rabbit|Jpa|Telemetry|Health|Parser|SpringTest).*]</uncompiled>
@@ -54,7 +54,7 @@
       </plugin>
       <plugin>
         <artifactId>maven-surefire-plugin</artifactId>
-        <version>3.6.1</version>
+        <version>3.7.0</version>
         <configuration>
           <argLine>-XX:TieredStopAtLevel=1 -XX:+UseSerialGC</argLine>
           <failIfNoTests>true</failIfNoTests>
@@ -78,7 +78,7 @@
         <dependency><groupId>org.springframework</groupId><artifactId>spring-test</artifactId></dependency>
         <dependency><groupId>io.micrometer</groupId><artifactId>micrometer-tracing-bridge-brave</artifactId></dependency>
         <dependency><groupId>com.google.code.gson</groupId><artifactId>gson</artifactId></dependency>
-        <dependency><groupId>org.apache.avro</groupId><artifactId>avro</artifactId><version>1.12.0</version></dependency>
+        <dependency><groupId>org.apache.avro</groupId><artifactId>avro</artifactId><version>1.12.2</version></dependency>
       </dependencies>
     </profile>
   </profiles>

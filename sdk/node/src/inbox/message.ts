@@ -52,11 +52,12 @@ export const payloadBytes = ({ payload }: Message): number => payload?.length ??
  */
 export function copyOf(message: Message): Message {
   const { payload, messageKey, headers } = message;
-  return handOut(Object.assign({}, message, {
+  return handOut({
+    ...message,
     payload: payload && Buffer.from(payload),
     messageKey: messageKey && Buffer.from(messageKey),
     headers: headers && copyOfHeaders(headers),
-  }));
+  });
 }
 
 /** structuredClone() is slow, and only headers with nested JSON need it. */
@@ -71,8 +72,8 @@ function copyOfHeaders(headers: Record<string, string>): Record<string, string> 
  */
 export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
   if (typeof delivery !== "object" || delivery === null) throw wrongType("a message", "an object", delivery);
-  // In Node 20, a literal that spreads an object and then adds fields costs several times as much.
-  const message = Object.assign({}, delivery, {
+  const message = {
+    ...delivery,
     id: optional(delivery.id, (it) => keyText("id", it)) ?? null,
     context: optional(delivery.context, (it) => keyText("context", it)),
     type: optional(delivery.type, (it) => storedKey(text("type", decoded(it)))),
@@ -82,7 +83,7 @@ export function checkedMessage(delivery: Delivery, isPolled: boolean): Message {
     messageKey: optional(delivery.messageKey, (it) => bytes("messageKey", it)),
     headers: (isPolled ? delivery.headers : optional(delivery.headers, (it) => jsonObject(it, String))) as Message["headers"],
     attempts: delivery.attempts ?? 0,
-  });
+  };
   reconcile(message);
   return message;
 }

@@ -13,7 +13,7 @@ const INSTALL = `run \`npm install @platformatic/kafka@${TESTED_VERSION}\`, the 
 
 export async function loadLibrary(): Promise<Library> {
   const library = await import("@platformatic/kafka").catch((cause: unknown) => {
-    throw new Error(`cannot load the Kafka client, which needs Node 22.22: ${INSTALL}`, { cause });
+    throw new Error(`cannot load the Kafka client: ${INSTALL}`, { cause });
   });
   const [major, minor = 0] = String(library.clientSoftwareVersion).split(".").map(Number);
   if (major !== TESTED.major || minor < TESTED.minor) throw unfit(library, `is not ${TESTED_VERSION} or a later ${TESTED.major}.x`);

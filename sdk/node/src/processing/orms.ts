@@ -104,6 +104,14 @@ function inTransaction<Tx, Input>(
 const offers = new AsyncLocalStorage<PoolClient[]>();
 
 /**
+ * Kysely aborts a query through a new instance of the pool's `Client`. That of pg would connect to the default server, and
+ * end whichever query has the same process id there.
+ */
+function RefusedClient(): never {
+  throw new Error("a handler's ORM cannot open a connection to abort its query: set the consumer's timeoutMs");
+}
+
+/**
  * For ORMs that cannot be given a connection, but only a pool. They get a pool whose connect() returns the running
  * handler's connection, and nothing else.
  */
@@ -114,7 +122,8 @@ function withLendingPool<Orm, Tx, Input>(
 ): Handler<Input> {
   if (typeof create !== "function") throw wrongType("the first argument", "a function that makes a client from a pool", create);
   const refuse = (): Promise<never> => Promise.reject(new Error("this client only begins the handler's transaction: use that"));
-  const orm = create(Object.assign(new Pool(), { connect: async () => offers.getStore()?.pop() ?? refuse(), query: refuse }));
+  const connect = async (): Promise<PoolClient> => offers.getStore()?.pop() ?? refuse();
+  const orm = create(Object.assign(new Pool(), { connect, query: refuse, Client: RefusedClient }));
   return inTransaction(handle, (db, body) => {
     const offer = [db];
     return offers.run(offer, transact, orm, async (tx) => {

@@ -171,7 +171,7 @@ export class Permits {
 
   /** Runs the work under a permit that has been taken, and then releases that permit. */
   use<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#limit === UNLIMITED) return work(); // before Node 24, an AsyncLocalStorage slows every promise down
+    if (this.#limit === UNLIMITED) return work();
     const permit = { limit: this.#limit, isHeld: true };
     return inherited.run([...heldByOuterHandlers(), permit], work).finally(() => {
       permit.isHeld = false;

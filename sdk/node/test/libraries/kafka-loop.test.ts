@@ -6,7 +6,7 @@ import { test, type TestContext } from "node:test";
 import { context, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { W3CTraceContextPropagator } from "@opentelemetry/core";
-import { BasicTracerProvider } from "@opentelemetry/sdk-trace-base";
+import { TracerProvider } from "@opentelemetry/sdk-trace";
 import pg from "pg";
 import { bulk, Consumer, type Delivery, type Outcome } from "sequential-inbox";
 import { billing, book, column, connectionString, INSERT, ledger, memoryLogger, pool } from "../support.js";
@@ -108,7 +108,7 @@ test("each handler has the asynchronous context of consume(), whatever an earlie
 });
 
 test("a handler is in its producer's trace, or else in that of consume()", async (t) => {
-  trace.setGlobalTracerProvider(new BasicTracerProvider());
+  trace.setGlobalTracerProvider(new TracerProvider());
   context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
   propagation.setGlobalPropagator(new W3CTraceContextPropagator());
   t.after(() => [trace, context, propagation].forEach((it) => it.disable()));

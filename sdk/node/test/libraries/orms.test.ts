@@ -2,13 +2,14 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { PrismaPg } from "@prisma/adapter-pg";
 import { sql as drizzleSql } from "drizzle-orm";
 import { drizzle } from "drizzle-orm/node-postgres";
 import { pgTable, text } from "drizzle-orm/pg-core";
 import createKnex, { type Knex } from "knex";
 import { Kysely, PostgresDialect, sql as kyselySql, type Transaction } from "kysely";
-import type pg from "pg";
+import pg from "pg";
 import { bulk, Consumer, Permanent, withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm, type Handler, type Message } from "sequential-inbox";
 import { DataSource, EntitySchema, type EntityManager } from "typeorm";
 import { PrismaClient, type Prisma } from "../generated/client.js";
@@ -160,7 +161,7 @@ function testOrm<Tx extends Within>(name: string, { wrap, wrapBulk, transact, ne
 const ownTransactions: Record<string, (db: pg.PoolClient, id: string, end: () => void) => Promise<unknown>> = {
   Drizzle: (db, id, end) => drizzle(db).transaction((tx) => tx.insert(schema.ledger).values({ message_id: id }).then(end)),
   Kysely(db, id, end) {
-    const kysely = new Kysely<Database>({ dialect: new PostgresDialect({ pool: { connect: async () => db, end: async () => {} } }) });
+    const kysely = new Kysely<Database>({ dialect: new PostgresDialect({ pool: { connect: async () => db, end: async () => {}, options: {} } }) });
     return kysely.transaction().execute((tx) => tx.insertInto("ledger").values({ message_id: id }).execute().then(end));
   },
   Knex: (db, id, end) => knex.transaction((tx) => tx("ledger").insert({ message_id: id }).then(end), { connection: db }),
@@ -210,6 +211,21 @@ test("a global client is refused before the handler runs", async () => {
   assert.throws(() => withTypeOrm(dataSource.manager as never, async () => {}), /must be a DataSource/);
   assert.equal(await billing(withKysely(() => global, () => assert.fail("it has run"))).process({ id: "m" }), "retry");
   assert.match(await lastError(), /make its client from the given pool/);
+});
+
+test("Kysely opens no connection to abort a query, because that could reach another server", async (t) => {
+  const handle = withKysely(createKysely, async (trx) => {
+    const connect = t.mock.method(pg.Client.prototype, "connect", () => Promise.reject(new Error("a stray connection")));
+    const stop = new AbortController();
+    const query = kyselySql`SELECT pg_sleep(0.1)`.execute(trx, { signal: stop.signal, inflightQueryAbortStrategy: "cancel query" });
+    await setImmediate();
+    stop.abort();
+    await assert.rejects(query, { name: "AbortError" });
+    await kyselySql`SELECT`.execute(trx);
+    connect.mock.restore();
+    assert.equal(connect.mock.callCount(), 0);
+  });
+  assert.equal(await billing(handle).process({ id: "m" }), "processed");
 });
 
 test("bulk() inside an ORM's wrapper is refused", () => {

@@ -6,7 +6,7 @@ import { context, metrics, propagation, SpanKind, SpanStatusCode, trace, type Sp
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { CompositePropagator, W3CBaggagePropagator, W3CTraceContextPropagator } from "@opentelemetry/core";
 import { AggregationTemporality, MeterProvider, MetricReader, type Histogram } from "@opentelemetry/sdk-metrics";
-import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor, type ReadableSpan } from "@opentelemetry/sdk-trace-base";
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider, type ReadableSpan } from "@opentelemetry/sdk-trace";
 import { bulk, Consumer, Postpone, type Message } from "sequential-inbox";
 import { billing, book, column, pool, workUntil } from "../support.js";
 
@@ -16,9 +16,9 @@ class Reader extends MetricReader {
 }
 
 const exporter = new InMemorySpanExporter();
-const spanProcessor = new SimpleSpanProcessor(exporter);
+const spanProcessor = new SimpleSpanProcessor({ exporter });
 let reader: Reader;
-trace.setGlobalTracerProvider(new BasicTracerProvider({ spanProcessors: [spanProcessor] }));
+trace.setGlobalTracerProvider(new TracerProvider({ spanProcessors: [spanProcessor] }));
 context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
 propagation.setGlobalPropagator(new CompositePropagator({ propagators: [new W3CTraceContextPropagator(), new W3CBaggagePropagator()] }));
 beforeEach(() => {

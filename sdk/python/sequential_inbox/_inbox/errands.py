@@ -18,14 +18,14 @@ class Errand:
     A thread declines the errand if the application's code has called the coroutine, because that call cannot move.
     """
 
-    def __init__(self, function: Callable[["Errand"], None]) -> None:
+    def __init__(self, function: Callable[[Errand], None]) -> None:
         """`function` must not raise. It gets a copy of the current context variables."""
         self.function, self.context = function, copy_context()
         self.is_accepted = self.is_abandoned = False
         self.claim = threading.Lock()  # the thread that gets it resumes the coroutine
         self.dismissal = threading.Lock()
 
-    def __await__(self) -> Generator["Errand", None, None]:
+    def __await__(self) -> Generator[Errand]:
         yield self
 
     def run(self, replace_thread: Callable[[], None]) -> bool:

@@ -17,11 +17,10 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from .errands import THREAD_NAME, Errand
 
-T = TypeVar("T")
 Task = Future[Any] | asyncio.Future[Any]  # a coroutine that runs in one of our threads, or in the event loop
 Start = Callable[[Coroutine[Any, Any, object]], Task]
 Queued = tuple[Future[Any], Context, Coroutine[Any, Any, object]]  # a task that waits for a thread
@@ -82,7 +81,7 @@ def may_block() -> bool:
     return threading.current_thread().name == THREAD_NAME and not has_greenlets()
 
 
-def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+def finish[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Declines each errand."""
     try:
         while True:

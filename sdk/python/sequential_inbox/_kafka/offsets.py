@@ -29,7 +29,7 @@ class Offset(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Ticket:
-    partition: "Partition"
+    partition: Partition
     era: int
     offset: int
     leader_epoch: int | None

@@ -11,7 +11,7 @@ from contextlib import ExitStack, nullcontext
 from contextvars import copy_context
 from functools import partial
 from itertools import groupby
-from typing import Any, TypeVar
+from typing import Any
 
 from .._consumer import AnyStyle, Async, Blocking
 from .._inbox.deadline import PROMPT_SECONDS
@@ -34,8 +34,6 @@ from .offsets import Ticket
 from .starts import Starts
 from .stored import Stored
 from .watch import Watch
-
-T = TypeVar("T")
 
 SMALLEST_POLL = 100
 IDLE_SECONDS = 1  # an idle thread, except the first, then closes its connections of Django
@@ -310,7 +308,7 @@ class Service:
         self.halting.set()
         self.stopping.set()
 
-    async def call_client(self, call: Coroutine[Any, Any, T]) -> T:
+    async def call_client[T](self, call: Coroutine[Any, Any, T]) -> T:
         """Runs a call of the client in its thread. Once the reader is cancelled, that thread may have ended."""
         if self.reader.is_cancelled:
             call.close()

@@ -5,11 +5,9 @@ import threading
 import time
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .._consumer import AnyStyle
-
-T = TypeVar("T")
 
 TICK_SECONDS = 1
 
@@ -38,7 +36,7 @@ class Watch:
             self.consumer._stall_checks.remove(self.is_stalled)
             ended.set()
 
-    async def during(self, record: str, identifying: Awaitable[T]) -> T:
+    async def during[T](self, record: str, identifying: Awaitable[T]) -> T:
         self.call = Call(record, time.monotonic())
         try:
             return await identifying

@@ -16,7 +16,7 @@ from .._inbox.message import Message
 from .._inbox.transaction import Transaction
 from .._inbox.values import utf8
 from .cancellation import Cancelled, LimitedCall, WorkerState, current_worker
-from .policy import Handler, Policy, unwrap_bulk
+from .policy import AnyHandler, Policy, unwrap_bulk
 
 FLAT = frozenset([str, type(None)])  # the usual types of a header's value, which need no deep copy
 
@@ -70,7 +70,7 @@ class Running:
             run.report_if_overdue()
 
 
-class HandlerRunner(Policy[Handler], Inbox):
+class HandlerRunner[Handler: AnyHandler](Policy[Handler], Inbox):
     def __post_init__(self) -> None:
         Policy.__post_init__(self)
         Inbox.__post_init__(self)

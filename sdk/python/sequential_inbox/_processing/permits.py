@@ -21,7 +21,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from weakref import WeakKeyDictionary
 
 from .._inbox.deadline import PROMPT_SECONDS
@@ -36,7 +36,6 @@ SKIPPING = (
 )
 NO_PERMIT = "the call has got no permit for the pool, because the calls that hold them have met an outage of the database"
 
-T = TypeVar("T")
 
 log = logging.getLogger("sequential_inbox")
 
@@ -63,7 +62,7 @@ class Semaphore:
     def fit(self, pool_size: float) -> None:
         self.limit = None if pool_size == math.inf else max(int(pool_size) - 1, 1)
 
-    def granted(self) -> "list[Permit]":
+    def granted(self) -> list[Permit]:
         """Workers never get the last of several permits, or their slow handlers would stop the broker's loop."""
         queue, limit = list(self.queue), self.limit
         if limit is None:
@@ -183,7 +182,7 @@ class Caller:
                 raise NoPermit(NO_PERMIT)
         return True
 
-    async def run(self, permit: Permit, transactions: Awaitable[T]) -> T:
+    async def run[T](self, permit: Permit, transactions: Awaitable[T]) -> T:
         """Awaits the transactions, and lets the waiting calls know whether the last one has succeeded or met an outage.
 
         An empty result is no success, because a batch or a list fails without an error, also in an outage. A call that has

@@ -1,33 +1,33 @@
 """The handler and the options of a consumer, and their checks."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
 from .._inbox.isolation import ISOLATIONS, Isolation
 from .._inbox.message import LONGEST, Message
 from .._inbox.values import check_name, wrong_type
 
-Handler = TypeVar("Handler", bound=Callable[..., object])
-Database = TypeVar("Database")  # the connection or session; Django's handlers get none
-Owner = TypeVar("Owner")  # of a method
-Result = TypeVar("Result")
+type AnyHandler = Callable[..., object]
 
 MAX_MESSAGES = 10_000  # of a poll or a batch
 DEFAULT_LIST_SIZE = 500
 
 
 # In these results, Any stands for a message or a list. With a union, a type checker would not let a variable that has held
-# a bulk handler take an ordinary one.
+# a bulk handler take an ordinary one. Django's handlers get no database, and a method also gets its owner.
 @overload
-def bulk(handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Any], Result]: ...
+def bulk[Database, Result](handle: Callable[[Database, list[Message]], Result]) -> Callable[[Database, Any], Result]: ...
 @overload
-def bulk(handle: Callable[[list[Message]], Result]) -> Callable[[Any], Result]: ...
+def bulk[Result](handle: Callable[[list[Message]], Result]) -> Callable[[Any], Result]: ...
 @overload
-def bulk(handle: Callable[[Owner, Database, list[Message]], Result]) -> Callable[[Owner, Database, Any], Result]: ...
-def bulk(handle: Callable[..., Result]) -> Callable[..., Result]:
+def bulk[Owner, Database, Result](
+    handle: Callable[[Owner, Database, list[Message]], Result],
+) -> Callable[[Owner, Database, Any], Result]: ...
+def bulk[Result](handle: Callable[..., Result]) -> Callable[..., Result]:
     """Makes a consumer call `handle` with a list of up to `batch_size` messages, by default 500, in one transaction.
 
     The list is in order and never empty, and can have several messages of one context. If the handler raises, the list
@@ -47,7 +47,7 @@ class Bulk:
         *others, given = arguments
         return self.handle_list(*others, list(given) if isinstance(given, list | tuple) else [given])
 
-    def __get__(self, instance: object, owner: type | None = None) -> "Bulk":
+    def __get__(self, instance: object, owner: type | None = None) -> Bulk:
         handle: Any = self.handle_list
         return Bulk(handle.__get__(instance, owner)) if is_unbound_method(handle) else self
 
@@ -58,7 +58,9 @@ def is_unbound_method(handle: object) -> bool:
     It goes by that parameter's name, because a class can also keep a plain function: `handle = bulk(reserve_all)`.
     """
     if inspect.isfunction(handle):
-        return next(iter(inspect.signature(handle).parameters), None) in ("self", "cls")
+        # An annotation may name a type that only a type checker imports.
+        signature = inspect.signature(handle, annotation_format=Format.STRING)
+        return next(iter(signature.parameters), None) in ("self", "cls")
     return isinstance(handle, classmethod)
 
 
@@ -77,7 +79,7 @@ DEFAULT_SIZE = DefaultSize(1)
 
 
 @dataclass
-class Policy(Generic[Handler]):
+class Policy[Handler: AnyHandler]:
     name: str
     handle: Handler
     max_attempts: int = 10

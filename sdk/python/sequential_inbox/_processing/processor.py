@@ -36,7 +36,7 @@ from .cancellation import Cancelled
 from .handler import HandlerRunner
 from .list_length import ListLength
 from .permits import Semaphore, semaphore_of
-from .policy import Handler
+from .policy import AnyHandler
 from .telemetry import Span, with_trace
 from .turns import Turns
 from .variables import Variables, variables_of, with_variables
@@ -104,7 +104,7 @@ class Stage(Enum):
     COMMIT = auto()
 
 
-class Processor(HandlerRunner[Handler]):
+class Processor[Handler: AnyHandler](HandlerRunner[Handler]):
     _has_logged_batches = False
 
     def __post_init__(self) -> None:

@@ -56,7 +56,7 @@ class ConnectionProxy:
         return self._driver.db.__class__
 
     @property
-    def connection(self) -> "ConnectionProxy":
+    def connection(self) -> ConnectionProxy:
         return self
 
     def cursor(self, *arguments: object, **options: object) -> Any:

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from copy import copy
 from functools import cache, lru_cache, partial
 from pkgutil import resolve_name
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, Dialect, Engine, ExceptionContext, StaticPool, TextClause, __version__, event, text
 from sqlalchemy.exc import ResourceClosedError
@@ -25,7 +25,6 @@ from .._inbox.message import Message
 from .._inbox.transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
 from .policy import Policy
 
-T = TypeVar("T")
 NewSession = Callable[..., Session | AsyncSession]
 
 PRIVATE_MEMBERS = {
@@ -59,7 +58,7 @@ def check_private_members(driver: str) -> None:
         if (missing := [it for it in names if it not in members]) and ("asyncpg" not in owner or driver == "asyncpg"):
             raise RuntimeError(
                 f"SQLAlchemy {__version__} lacks {owner.partition(':')[2]}.{missing[0]}, which the consumer needs: "
-                "use SQLAlchemy 2.0.36 to 2.1, or a newer sequential-inbox"
+                "use SQLAlchemy 2.0.59 to 2.1, or a newer sequential-inbox"
             )
 
 
@@ -122,7 +121,7 @@ class Loan:
 
         vars(session)["connection"] = connection
 
-    def guard(self, method: Callable[..., T], driver: Driver) -> Callable[..., T]:
+    def guard[T](self, method: Callable[..., T], driver: Driver) -> Callable[..., T]:
         def guarded(*arguments: object, **options: object) -> T:
             self.statements.add(statement := object())  # before the check, so that lend() either refuses it or sees it
             try:
@@ -159,7 +158,7 @@ async def open_session(new_session: NewSession, connection: Connection) -> Async
 @asynccontextmanager
 async def begin(
     new_session: NewSession, connection: Connection, deadline: Deadline, isolation: Isolation | None, policy: Policy[Any]
-) -> AsyncIterator["SqlalchemyTransaction"]:
+) -> AsyncIterator[SqlalchemyTransaction]:
     if not event.contains(connection.dialect, "handle_error", on_error):
         event.listen(connection.dialect, "handle_error", on_error)
     transaction = SqlalchemyTransaction(new_session, connection, deadline)
@@ -194,7 +193,7 @@ class SqlalchemyTransaction(Transaction):
         self.batch: list[tuple[Loan, AsyncExitStack]] = []
         self.has_begun = False
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         return await greenlet_spawn(function) if self.connection.dialect.is_async else function()
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:

@@ -107,41 +107,41 @@ def with_trace(arguments: Mapping[str, object]) -> Mapping[str, object]:
     return arguments
 
 
-def parent_context(headers: object, is_worker: bool) -> "context.Context":
+def parent_context(headers: object, is_worker: bool) -> context.Context:
     """Prefers the trace that the headers name. The caller's span wins if it belongs to that trace, or they name none."""
     named, current = extract(headers), context.get_current()
     return current if not is_worker and trace_of(named) in (0, trace_of(current)) else named
 
 
-def links_to(messages: list[Message]) -> "list[trace.Link]":
+def links_to(messages: list[Message]) -> list[trace.Link]:
     origins = (trace.get_current_span(extract(it.headers)).get_span_context() for it in messages if it.headers)
     return [trace.Link(it) for it in origins if it.is_valid]
 
 
-def extract(headers: object) -> "context.Context":
+def extract(headers: object) -> context.Context:
     """The names of HTTP headers come in any case, but a propagator looks for lowercase ones."""
     items = headers.items() if isinstance(headers, dict) else ()
     return propagate.extract({str(name).lower(): it for name, it in items if isinstance(it, str)}, context.Context())
 
 
-def trace_of(it: "context.Context") -> int:
+def trace_of(it: context.Context) -> int:
     """Returns 0 if there is none."""
     return trace.get_current_span(it).get_span_context().trace_id
 
 
-def current_tracer() -> "trace.Tracer | None":
+def current_tracer() -> trace.Tracer | None:
     return tracer_of(trace.get_tracer_provider()) if HAS_API else None
 
 
 @lru_cache(maxsize=1)
-def tracer_of(provider: "trace.TracerProvider") -> "trace.Tracer | None":
+def tracer_of(provider: trace.TracerProvider) -> trace.Tracer | None:
     """Returns None without an SDK, which the application may still set up later."""
     tracer = provider.get_tracer(SCOPE)
     return None if isinstance(tracer, trace.ProxyTracer | trace.NoOpTracer) else tracer
 
 
 @lru_cache(maxsize=1)
-def instruments(provider: "metrics.MeterProvider") -> "tuple[metrics.Counter, metrics.Histogram]":
+def instruments(provider: metrics.MeterProvider) -> tuple[metrics.Counter, metrics.Histogram]:
     meter = provider.get_meter(SCOPE)
     counter = meter.create_counter("messaging.client.consumed.messages", "{message}", "Attempts to process a message")
     histogram = partial(meter.create_histogram, "messaging.process.duration", "s", "Duration of an attempt")

@@ -8,12 +8,9 @@ import math
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from .._inbox.errors import sqlstate
 from .._inbox.styles import Event, Style
-
-T = TypeVar("T")
 
 SERIALIZATION_FAILURE = "40001"
 AFTER_CONFLICT_SECONDS = 10
@@ -38,7 +35,7 @@ class Turns:
             self.ends_at = time.monotonic() + AFTER_CONFLICT_SECONDS
         self.has_conflicted = True
 
-    async def run(self, transact: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, transact: Callable[[], Awaitable[T]]) -> T:
         ended = self.style.event()
         with self.lock:
             previous, self.last = self.last, ended

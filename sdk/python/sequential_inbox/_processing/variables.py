@@ -3,12 +3,11 @@
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, TypeVar
+from typing import Any
 from weakref import finalize
 
 from .._inbox.message import Message
 
-T = TypeVar("T")
 Variables = Mapping[ContextVar[Any], object]
 
 UNSET = object()
@@ -36,7 +35,7 @@ def set_all(variables: Variables) -> None:
         variable.set(value)
 
 
-def with_variables(variables: Variables | None, coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
+def with_variables[T](variables: Variables | None, coroutine: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Lets only this coroutine see the variables."""
     if not variables:
         return coroutine
@@ -46,7 +45,7 @@ def with_variables(variables: Variables | None, coroutine: Coroutine[Any, Any, T
 
 
 @types.coroutine
-def in_context(context: Context, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+def in_context[T](context: Context, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """Awaits the coroutine in another context. Unlike a task, this also works without an event loop."""
     resume: Callable[[Any], Any] = coroutine.send
     answer = None

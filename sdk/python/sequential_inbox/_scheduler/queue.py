@@ -22,12 +22,10 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from operator import attrgetter
-from typing import Generic, NamedTuple, TypeVar
-
-M = TypeVar("M")  # a message
+from typing import NamedTuple
 
 
-class Arrival(NamedTuple, Generic[M]):
+class Arrival[M](NamedTuple):
     """What the queue must know about a message."""
 
     message: M
@@ -36,7 +34,7 @@ class Arrival(NamedTuple, Generic[M]):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class Entry(Generic[M]):
+class Entry[M]:
     """An unfinished message. One that shares two keys with another counts twice, in `predecessors` and `successors`."""
 
     message: M
@@ -46,10 +44,10 @@ class Entry(Generic[M]):
     is_taken: bool = False
     was_set_aside: bool = False
     predecessors: int = 0
-    successors: "list[Entry[M]]" = field(default_factory=list)
+    successors: list[Entry[M]] = field(default_factory=list)
 
 
-class Queue(Generic[M]):
+class Queue[M]:
     def __init__(self) -> None:
         self.ready: list[tuple[int, Entry[M]]] = []  # a heap, by number
         self.aside: deque[Entry[M]] = deque()  # in the order in which they were set aside
@@ -127,7 +125,7 @@ class Queue(Generic[M]):
         return min([*taken, *self.aside, *(it for _, it in self.ready[:1])], key=attrgetter("number"), default=None)
 
 
-def choose(ready: Iterator[Entry[M]], enough: int, most: int) -> list[Entry[M]]:
+def choose[M](ready: Iterator[Entry[M]], enough: int, most: int) -> list[Entry[M]]:
     """Chooses a ready message, all that wait only for chosen ones, and then the next ready message.
 
     A share thus holds as few keys as possible, and leaves the others to other tasks. Each message that this function draws

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from .._inbox.message import Message, Outcome
 from .._processing.batch_size import SMALLEST, BatchSize
 from .._processing.bulk import lists_or_batches
-from .._processing.policy import Handler
+from .._processing.policy import AnyHandler
 from .._processing.processor import Processor
 from .._workers.backpressure import MESSAGES_PER_WAIT, Backpressure
 from .._workers.workers import Workers
@@ -14,7 +14,7 @@ from .concurrency import ConcurrentCall, deliver_with_permit
 LONG_PAUSE_SECONDS = 1
 
 
-class Scheduler(Processor[Handler]):
+class Scheduler[Handler: AnyHandler](Processor[Handler]):
     """It tells the workers about stored messages, and slows the caller down for them."""
 
     def __post_init__(self) -> None:

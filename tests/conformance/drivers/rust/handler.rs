@@ -116,7 +116,6 @@ pub async fn handle(mut db: Db<'_, '_>, message: &Message<'_>, name: &str) -> Re
             return Err(format!("the handler failed € {payload} \0").into());
         }
         "caused" => return Err(wrap("the root cause".into())),
-        #[expect(clippy::panic, reason = "this is the fault")]
         "panic" => panic!("the handler panicked"),
         "swallow" => drop(db.execute("SELECT 1 / 0").await),
         "commit" => db.execute("COMMIT").await?,

@@ -41,7 +41,7 @@ final class Batches {
     List<Outcome> processNext(List<Delivery> rest) {
         var generation = size.generation();
         var batch = firstBatch(rest);
-        if (batch.size() < BatchSize.SMALLEST) return List.of(processAlone(rest.get(0)));
+        if (batch.size() < BatchSize.SMALLEST) return List.of(processAlone(rest.getFirst()));
         var startedAt = Time.now();
         var result = processor.transactBatch(batch, owner);
         if (!result.hasFailed()) {

@@ -93,7 +93,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         RowMapper<Taken> taken = (row, number) -> new Taken(List.of(row.getBoolean(1)), row.getString(2), null);
         var rows = query(setIsolation() + call.sql + ", " + PLACE, !mayWait, taken, call.values);
         forCalls.onSuccess();
-        return rows.get(0);
+        return rows.getFirst();
     }
 
     /**
@@ -109,7 +109,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
         RowMapper<Taken> taken = (row, number) ->
             new Taken(List.of((Boolean[]) row.getArray(1).getArray()), row.getString(2), row.getString(3));
         var all = deliveries.stream().map(Delivery::message).toList();
-        var hasContent = !deliveries.get(0).isPolled();
+        var hasContent = !deliveries.getFirst().isPolled();
         return query(sql, false, taken,
             consumer,
             all.stream().map(Message::id).toArray(String[]::new),
@@ -118,7 +118,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
             optional(all, Message::type, String[]::new),
             optional(all, Message::position, Long[]::new),
             hasContent ? optional(all, Message::key, byte[][]::new) : null,
-            hasContent ? optional(all, Message::headers, String[]::new) : null).get(0);
+            hasContent ? optional(all, Message::headers, String[]::new) : null).getFirst();
     }
 
     /**
@@ -232,7 +232,7 @@ record Calls(Database database, String consumer, Inbox.Policy policy, Options op
     private String run(Call call, String prelude, boolean mayWait) {
         return database.replicatedTransaction(session -> {
             if (mayWait) allowWaiting(session, prelude);
-            var result = query(prelude + call.sql, !mayWait, TEXT, call.values).get(0);
+            var result = query(prelude + call.sql, !mayWait, TEXT, call.values).getFirst();
             forCalls.onSuccess();
             session.expectCommit(policy.lease());
             return result;

@@ -26,6 +26,7 @@ final class Commit implements TransactionSynchronization {
 
     private static final TransactionExecutionListener LAST_LISTENER = new TransactionExecutionListener() {
         @Override
+        @SuppressWarnings("ReferenceEquality") // only this very transaction is committing
         public void beforeCommit(TransactionExecution committing) {
             if (!TransactionSynchronizationManager.isSynchronizationActive()) return;
             for (var callback : TransactionSynchronizationManager.getSynchronizations()) {

@@ -32,6 +32,7 @@ final class Database {
         return schema;
     }
 
+    @SuppressWarnings("ReferenceEquality") // a pool is only the same as itself
     boolean isSameInbox(Database other) {
         return transactions.dataSource() == other.transactions.dataSource() && schema.equals(other.schema);
     }

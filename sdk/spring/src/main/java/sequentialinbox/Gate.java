@@ -43,8 +43,8 @@ final class Gate {
             List<Delivery> due;
             try {
                 due = poll.get();
-                if (due.isEmpty() || !due.get(0).isAlone()) return due;
-                if (!close(due.get(0), lease)) {
+                if (due.isEmpty() || !due.getFirst().isAlone()) return due;
+                if (!close(due.getFirst(), lease)) {
                     giveBack.accept(due);
                     continue;
                 }
@@ -58,7 +58,7 @@ final class Gate {
                 // crash.
                 giveBack.accept(due);
             } finally {
-                open(due.get(0));
+                open(due.getFirst());
             }
         }
         return List.of();

@@ -157,11 +157,11 @@ final class HandlerTransaction implements TransactionSynchronization {
     }
 
     private Result transact() {
-        var leaveSpan = (isBatch() ? Span.NONE : spans.get(0)).enter();
+        var leaveSpan = (isBatch() ? Span.NONE : spans.getFirst()).enter();
         try {
             calls.database().replicatedTransaction(it -> {
                 begin(it);
-                taken = isBatch() ? calls.takeBatch(deliveries) : calls.take(it, deliveries.get(0), mayWait);
+                taken = isBatch() ? calls.takeBatch(deliveries) : calls.take(it, deliveries.getFirst(), mayWait);
                 if (taken.flags().contains(true)) {
                     handleAll(TransactionAspectSupport.currentTransactionStatus());
                 } else {

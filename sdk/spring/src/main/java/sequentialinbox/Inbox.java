@@ -277,7 +277,7 @@ public class Inbox implements SmartLifecycle, ApplicationEventPublisherAware, Di
     private <T> T inOwnTransaction(List<Delivery> deliveries, Supplier<T> call) {
         return Unstored.track(() -> {
             caller.checkNotBlocking();
-            return listeners.withoutSkipping(deliveries.get(0).message().id(), () -> {
+            return listeners.withoutSkipping(deliveries.getFirst().message().id(), () -> {
                 caller.checkTenant();
                 return call.get();
             });

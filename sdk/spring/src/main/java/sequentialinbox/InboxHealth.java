@@ -39,6 +39,7 @@ final class InboxHealth implements ImportBeanDefinitionRegistrar {
         }
     }
 
+    @SuppressWarnings("ReferenceEquality") // a proxy equals only itself
     private <T> RootBeanDefinition definition(Class<T> indicator) {
         InvocationHandler calls = (proxy, method, arguments) -> switch (method.getName()) {
             case "equals" -> proxy == arguments[0];

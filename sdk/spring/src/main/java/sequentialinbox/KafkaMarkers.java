@@ -51,7 +51,7 @@ final class KafkaMarkers implements MethodInterceptor {
         for (var partition : busy) {
             var ofPartition = records.records(partition);
             if (ofPartition.isEmpty()) continue; // a ConsumerInterceptor has removed them
-            unfinished.put(partition, ofPartition.get(ofPartition.size() - 1).offset() + 1);
+            unfinished.put(partition, ofPartition.getLast().offset() + 1);
             finished.remove(partition);
         }
         return records;

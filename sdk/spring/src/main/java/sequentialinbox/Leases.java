@@ -48,7 +48,7 @@ final class Leases {
      * crashing the server (W30).
      */
     void afterError(List<Delivery> deliveries, RuntimeException error, boolean hasLostConnection) {
-        var first = deliveries.get(0);
+        var first = deliveries.getFirst();
         if (!Errors.isOutage(error) || (hasLostConnection && wasInterrupted(first))) {
             leave(first, error);
         } else {

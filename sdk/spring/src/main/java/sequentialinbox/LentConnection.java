@@ -66,6 +66,7 @@ final class LentConnection {
         TransactionSynchronizationManager.bindResource(dataSource, holder);
     }
 
+    @SuppressWarnings("ReferenceEquality") // a proxy equals only itself
     private Object proxy(Class<?> type, Object target) {
         return Proxy.newProxyInstance(type.getClassLoader(), new Class<?>[] {type}, (proxy, method, arguments) ->
             switch (method.getName()) {

@@ -145,7 +145,7 @@ final class Processor {
         var result = new HandlerTransaction(atLevel, handler, running, deliveries, spans, mayWait).run(owner);
         if (result.isCommitted() && result.error() != null) {
             log.warn("{}: message {} is processed, but a callback after its commit failed with {}",
-                calls.consumer(), deliveries.get(0).message().id(), Errors.describe(result.error()));
+                calls.consumer(), deliveries.getFirst().message().id(), Errors.describe(result.error()));
         }
         return result;
     }

@@ -52,7 +52,7 @@ final class RunningHandlers {
     synchronized void startWatching() {
         if (watch != null) return;
         watch = Executors.newSingleThreadScheduledExecutor(Threads.daemons("inbox-leases-"));
-        var unused = watch.scheduleWithFixedDelay(() -> check(Time.now()), 1, 1, SECONDS);
+        var _ = watch.scheduleWithFixedDelay(() -> check(Time.now()), 1, 1, SECONDS);
     }
 
     synchronized void stopWatching() {

@@ -28,6 +28,7 @@ final class TransactionManagers {
 
     private TransactionManagers() {}
 
+    @SuppressWarnings("ReferenceEquality") // the primary bean is one instance
     static AbstractPlatformTransactionManager find(DataSource dataSource, ListableBeanFactory beans) {
         var managers = beans.getBeanProvider(PlatformTransactionManager.class);
         var primary = managers.getIfUnique();
@@ -73,6 +74,7 @@ final class TransactionManagers {
             && properties.getPropertyValue("dataSource") instanceof DataSource managed ? managed : null;
     }
 
+    @SuppressWarnings("ReferenceEquality") // Spring binds a transaction to the instance
     private static boolean isSame(DataSource one, DataSource other) {
         return TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(one))
             == TransactionSynchronizationUtils.unwrapResourceIfNecessary(target(other));

@@ -180,7 +180,7 @@ final class Workers {
             return false;
         }
         waitMillis = FIRST_WAIT_MILLIS;
-        var hasSeveralRuns = due.size() > 1 && !due.get(0).isInContextOf(due.get(due.size() - 1));
+        var hasSeveralRuns = due.size() > 1 && !due.getFirst().isInContextOf(due.getLast());
         for (var deliveries : spread(due, concurrency - shares.size())) {
             var share = new Share(deliveries);
             shares.add(share);
@@ -233,7 +233,7 @@ final class Workers {
 
         @Override
         public void run() {
-            var first = rest.get(0);
+            var first = rest.getFirst();
             try {
                 processOrGiveBack();
             } finally {
@@ -252,7 +252,7 @@ final class Workers {
                     if (!processNext()) until = Time.now() + MAX_MILLIS;
                 }
             } catch (CancellationException cancelled) {
-                log.warn("{}: the shutdown has cancelled message {}", calls.consumer(), rest.get(0).message().id());
+                log.warn("{}: the shutdown has cancelled message {}", calls.consumer(), rest.getFirst().message().id());
             } catch (RuntimeException error) {
                 leases.afterError(rest, error, hasLostConnection);
                 return;

@@ -144,13 +144,13 @@ final class WorkersLifecycle {
     private static boolean processNext(Processor processor) throws InterruptedException {
         var calls = processor.calls();
         var due = Gate.OF_PROCESS.poll(
-            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.get(0)), calls.policy().lease(), () -> true);
+            () -> calls.poll(1, 1), suspect -> calls.giveBack(suspect.getFirst()), calls.policy().lease(), () -> true);
         if (due.isEmpty()) return false;
         try {
-            processor.process(due.get(0), null);
+            processor.process(due.getFirst(), null);
             return true;
         } finally {
-            Gate.OF_PROCESS.open(due.get(0));
+            Gate.OF_PROCESS.open(due.getFirst());
         }
     }
 

@@ -55,7 +55,7 @@ class BatchTest extends WithApplication {
         assertRunsAlone(message -> {
             try {
                 newTransaction().execute(status -> jdbc.update("INSERT INTO audit VALUES (?)", message.id()));
-            } catch (RuntimeException ignored) {
+            } catch (RuntimeException _) {
                 // An audit must not fail its message.
             }
         });
