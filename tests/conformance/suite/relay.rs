@@ -43,7 +43,7 @@ impl State {
             || take_if_sent(&self.doomed_text, sent)
             || self
                 .doomed_below
-                .fetch_update(SeqCst, SeqCst, is_below)
+                .try_update(SeqCst, SeqCst, is_below)
                 .is_ok()
     }
 }
