@@ -521,10 +521,10 @@ fn bindir(pg_config: Option<&Path>) -> Result<PathBuf> {
 /// Returns the link that `make setup` leaves in the `target` folder of this program.
 fn private_pg_config() -> Option<PathBuf> {
     let program = env::current_exe().ok()?;
-    // A program is in target/PROFILE, and a test in target/PROFILE/deps.
-    let folders = program.ancestors().skip(2).take(2);
-    let mut links = folders.map(|folder| folder.join("setup/pg_config"));
-    links.find(|link| link.is_file())
+    // A test lies deeper than a program. Both have their profile's folder above them.
+    let is_profile = |folder: &&Path| folder.ends_with("debug") || folder.ends_with("release");
+    let target = program.ancestors().find(is_profile)?.parent()?;
+    Some(target.join("setup/pg_config")).filter(|link| link.is_file())
 }
 
 fn without_client_variables(command: &mut Command) -> &mut Command {
@@ -554,5 +554,13 @@ pub(crate) fn on_free_port<T>(start: impl Fn(u16) -> Result<T>) -> Result<T> {
             Err(error) if attempts > 0 && error.to_string().contains("Address already in use") => {}
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_test_finds_the_postgres_of_make_setup() {
+        assert!(super::private_pg_config().is_some(), "run make setup first");
     }
 }
