@@ -69,16 +69,18 @@ test("24 concurrent increments at SERIALIZABLE give 24, and use no attempt", asy
   assert.deepEqual(await column("SELECT n FROM counter"), [24]);
 });
 
-test("after serialization failures, the handlers that ask for their level take turns", async () => {
-  await pool.query("CREATE TABLE hot AS SELECT 0 AS n");
-  const consumer = billing(async (db) => {
-    await db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
-    await db.query("UPDATE hot SET n = n + 1 FROM pg_sleep(0.005)");
-  }, { concurrency: 4 });
-  const outcomes = await consumer.processBatch(Array.from({ length: 100 }, (_, id) => ({ id })));
-  const conflicts = outcomes.filter((it) => it !== "processed").length;
-  assert(conflicts > 0 && conflicts < 25, `${conflicts} conflicts`);
-});
+for (const concurrency of [2, 4]) {
+  test(`after serialization failures, ${concurrency} handlers that ask for their level take turns`, async () => {
+    await pool.query("DROP TABLE IF EXISTS hot; CREATE TABLE hot AS SELECT 0 AS n");
+    const consumer = billing(async (db) => {
+      await db.query("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ");
+      await db.query("UPDATE hot SET n = n + 1 FROM pg_sleep(0.005)");
+    }, { concurrency });
+    const outcomes = await consumer.processBatch(Array.from({ length: 100 }, (_, id) => ({ id: `${id} of ${concurrency}` })));
+    const conflicts = outcomes.filter((it) => it !== "processed").length;
+    assert(conflicts > 0 && conflicts < 20, `${conflicts} conflicts`);
+  });
+}
 
 test("after a single serialization failure, they still run side by side", async () => {
   let [running, most] = [0, 0];

@@ -177,16 +177,18 @@ def test_a_handler_gets_the_isolation_level_that_it_asks_its_session_for(stack: 
     assert (ledger(), transactions()) == (["serializable"] * 4, 1 if way == "list" else 4)
 
 
+@mark.parametrize("concurrency", [2, 4])
 @mark.parametrize("name", SQLALCHEMY)
-def test_after_serialization_failures_the_handlers_that_ask_for_their_level_take_turns(name: str) -> None:
+def test_after_serialization_failures_the_handlers_that_ask_for_their_level_take_turns(name: str, concurrency: int) -> None:
     async def handle(session: Any, _: Message) -> None:
         await settled(session.connection(execution_options={"isolation_level": "REPEATABLE READ"}))
         await wide.execute(session, "UPDATE hot SET n = n + 1 FROM pg_sleep(0.005) RETURNING n")
 
     execute("DROP TABLE IF EXISTS hot; CREATE TABLE hot AS SELECT 0 AS n")
     with started(name, size=6) as wide:
-        outcomes = wide.run(wide.consumer("plain", handle, concurrency=4).process_batch(messages([*map(str, range(100))])))
-    assert 75 < outcomes.count("processed") < 100
+        consumer = wide.consumer("plain", handle, concurrency=concurrency)
+        outcomes = wide.run(consumer.process_batch(messages([*map(str, range(100))])))
+    assert 80 < outcomes.count("processed") < 100
 
 
 @mark.parametrize("name", SQLALCHEMY)

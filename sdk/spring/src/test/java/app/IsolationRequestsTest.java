@@ -19,6 +19,7 @@ import java.util.stream.Stream;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.context.annotation.Bean;
@@ -142,11 +143,12 @@ class IsolationRequestsTest extends WithApplication {
 
     /** The second message comes while the handler of the first is running. */
     @ParameterizedTest
-    @ValueSource(ints = {1, 2})
-    void afterTwoSerializationFailuresHandlersTakeTurns(int conflicts) throws Exception {
+    @CsvSource({"conflict, has overtaken", "conflict conflict, has waited", "conflict ok ok conflict, has waited",
+        "conflict ok ok ok conflict, has overtaken"})
+    void afterTwoSerializationFailuresOutOfFourHandlersTakeTurns(String history, String expected) throws Exception {
         var second = new CompletableFuture<Thread>();
         var policy = new Inbox.Policy(3, Duration.ofHours(1), Duration.ofSeconds(30), null);
-        var consumer = inbox.consumer("turns " + conflicts, policy, message -> {
+        var consumer = inbox.consumer("turns " + history, policy, message -> {
             app.getBean(Service.class).unnamed();
             if (message.id().startsWith("conflict")) throw new SQLException("could not serialize access", "40001");
             if (!message.id().equals("first")) return;
@@ -157,10 +159,13 @@ class IsolationRequestsTest extends WithApplication {
         });
         var call = new FutureTask<>(() -> consumer.process(message("second")));
         second.complete(new Thread(call));
-        for (var it = 0; it < conflicts; it++) assertEquals(RETRY, consumer.process(message("conflict " + it)));
+        var number = 0;
+        for (var it : history.split(" ")) {
+            assertEquals(it.equals("ok") ? PROCESSED : RETRY, consumer.process(message(it + number++)));
+        }
         assertEquals(PROCESSED, consumer.process(message("first")));
         call.get();
-        assertEquals(List.of(conflicts == 2 ? "has waited" : "has overtaken"), takeLedger());
+        assertEquals(List.of(expected), takeLedger());
     }
 
     private static boolean isWaitingForItsTurn(Thread thread) {
