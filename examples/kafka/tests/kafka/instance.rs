@@ -1,7 +1,6 @@
 //! A running copy of an example.
 
 use std::{
-    env,
     fs::{self, File},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus},
@@ -191,9 +190,6 @@ impl Example {
     fn service_command(self) -> Command {
         use Language::{Node, Python, Rust};
 
-        // The scripts put a newer Node there, if the system's is too old.
-        let tools = in_target("tools/bin");
-        let path = format!("{}:{}", tools.display(), env::var("PATH").unwrap());
         let python = |folder: &str| vec![PYTHON.clone(), Path::new(folder).join("service.py")];
         let node = |folder| {
             vec![
@@ -226,9 +222,7 @@ impl Example {
         };
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).args(arguments);
-        command
-            .env("PATH", path)
-            .env("PYTHONDONTWRITEBYTECODE", "1");
+        command.env("PYTHONDONTWRITEBYTECODE", "1");
         if self == Self::LastRelease(Python) {
             command.env("PYTHONPATH", last_release("python"));
         }

@@ -7,16 +7,17 @@ import type { Place } from "./offsets.js";
 export type Library = typeof Kafka;
 export type Stream = Kafka.MessagesStream<Buffer, Buffer, Buffer, Buffer>;
 
-const TESTED = { major: 2, minor: 15 };
-const TESTED_VERSION = `${TESTED.major}.${TESTED.minor}`;
-const INSTALL = `run \`npm install @platformatic/kafka@${TESTED_VERSION}\`, the version that we test`;
+const OLDEST = { major: 2, minor: 15 };
+const INSTALL = "run `npm install @platformatic/kafka@2.20`, the version that we test";
 
 export async function loadLibrary(): Promise<Library> {
   const library = await import("@platformatic/kafka").catch((cause: unknown) => {
     throw new Error(`cannot load the Kafka client: ${INSTALL}`, { cause });
   });
   const [major, minor = 0] = String(library.clientSoftwareVersion).split(".").map(Number);
-  if (major !== TESTED.major || minor < TESTED.minor) throw unfit(library, `is not ${TESTED_VERSION} or a later ${TESTED.major}.x`);
+  if (major !== OLDEST.major || minor < OLDEST.minor) {
+    throw unfit(library, `is not ${OLDEST.major}.${OLDEST.minor} or a later ${OLDEST.major}.x`);
+  }
   return library;
 }
 

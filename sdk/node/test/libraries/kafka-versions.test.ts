@@ -10,7 +10,7 @@ import { promisify } from "node:util";
 
 const run = promisify(execFile);
 const tarball = resolve((await readdir(".")).find((it) => it.endsWith(".tgz")) ?? assert.fail());
-const ADVICE = "run `npm install @platformatic/kafka@2.15`, the version that we test";
+const ADVICE = "run `npm install @platformatic/kafka@2.20`, the version that we test";
 
 async function projectWith(t: TestContext, version: string): Promise<string> {
   const cwd = await mkdtemp(join(tmpdir(), "kafka-version-"));
