@@ -13,7 +13,7 @@ use throwaway_broker::{
 use tokio::task::block_in_place;
 use tokio_util::sync::CancellationToken;
 
-use crate::{bookings, consume, new_queue, prepare, publish, send};
+use crate::{as_property, bookings, consume, new_queue, prepare, publish, send};
 
 const DEAD_LETTERS: &str = "SELECT count(*) FROM inbox_dead_letters";
 
@@ -61,7 +61,7 @@ async fn drain(broker: &Broker, channel: &Channel, count: usize, check: impl FnO
     });
 }
 
-/// Returns `None` if the id is not UTF-8, as AMQP's properties must be.
+/// Returns `None` if the id cannot be sent.
 fn properties(input: &Input, encode: fn(&[u8]) -> AMQPValue) -> Option<BasicProperties> {
     let key = input.key.map(|it| ("key", it));
     let headers = input
@@ -75,7 +75,7 @@ fn properties(input: &Input, encode: fn(&[u8]) -> AMQPValue) -> Option<BasicProp
         });
     let properties = event("order.placed", headers);
     Some(match input.ids.last() {
-        Some(id) => properties.with_message_id(str::from_utf8(id).ok()?.into()),
+        Some(id) => properties.with_message_id(as_property(id)?.into()),
         None => properties,
     })
 }

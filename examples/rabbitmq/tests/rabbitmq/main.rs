@@ -45,6 +45,11 @@ async fn new_queue(broker: &Broker) -> (Connection, Channel) {
     (connection, channel)
 }
 
+/// Returns `None` for what lapin cannot send as a property: a NUL, or bytes that are not UTF-8.
+fn as_property(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'))
+}
+
 async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &str, amount: &str) {
     let properties = BasicProperties::default()
         .with_type(event.into())
@@ -54,7 +59,7 @@ async fn publish(channel: &Channel, event: &str, order: impl AsRef<[u8]>, id: &s
         "traceparent".into(),
         AMQPValue::LongString(TRACEPARENT.into()),
     );
-    let properties = if let Ok(order) = str::from_utf8(order.as_ref()) {
+    let properties = if let Some(order) = as_property(order.as_ref()) {
         properties.with_correlation_id(order.into())
     } else {
         headers.insert("key".into(), AMQPValue::ByteArray(order.as_ref().into()));

@@ -1,6 +1,7 @@
 // OpenTelemetry's SDK, with exporters that stay in memory.
 
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { beforeEach, test } from "node:test";
 import { context, metrics, propagation, SpanKind, SpanStatusCode, trace, type Span } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
@@ -164,11 +165,12 @@ test("a call that rejects has the outcome error", async () => {
 
 test("an error in telemetry does not affect a message", async (t) => {
   const fail = (): never => assert.fail("broken");
+  const required = createRequire(import.meta.url)("@opentelemetry/api"); // the package's copy is not that of `import`
   const faults = [
     () => t.mock.method(spanProcessor, "onStart", fail),
     () => t.mock.method(spanProcessor, "onEnd", fail),
-    () => t.mock.method(propagation, "extract", fail),
-    () => t.mock.method(metrics, "getMeterProvider", fail),
+    () => t.mock.method(required.propagation, "extract", fail),
+    () => t.mock.method(required.metrics, "getMeterProvider", fail),
   ];
   const request = tracer.startSpan("request");
   for (const [id, fault] of faults.entries()) {

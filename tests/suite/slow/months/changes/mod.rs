@@ -61,7 +61,7 @@ impl Shop {
     }
 
     fn retire(&mut self) -> &mut Self {
-        self.sql(&adapted("Delete its instances", "billing", "order"))
+        self.sql(&adapted("Delete its instances, which", "billing", "order"))
             .sql(&adapted("Drop its declaration", "billing", "order"))
     }
 
