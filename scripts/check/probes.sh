@@ -37,7 +37,7 @@ mock node 'echo v24.11.0'
 refuses "an old Node" 'needs Node.js 26' need npm
 
 mock python3 'echo Python 3.9.2'
-refuses "an old Python" 'needs Python 3.14' need venv
+refuses "an old Python" 'needs Python 3.15' need venv
 
 mock shellcheck 'exit 127'
 refuses "a shim without its program" 'installing shellcheck.*needs shellcheck' need shellcheck

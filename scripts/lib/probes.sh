@@ -13,7 +13,7 @@ declare -A description_of=(
     [libclang]="libclang with Clang's headers (LIBCLANG_PATH can name it)"
     [mvn]='Maven 3.10 or later on a JDK 25 or later (see JAVA_HOME)'
     [npm]='Node.js 26 or later with npm'
-    [venv]='Python 3.14 or later with venv'
+    [venv]='Python 3.15 or later with venv'
 )
 
 # works NAME
@@ -36,7 +36,7 @@ works() {
     npm) node --version | is_at_least 26 && npm --version ;;
     openssl) openssl version ;;
     rust) cargo --version && rustc --version | is_at_least "$rust_version" ;;
-    venv) python3 --version | is_at_least 3.14 && python3 -c 'import ensurepip, ssl, venv' ;;
+    venv) python3 --version | is_at_least 3.15 && python3 -c 'import ensurepip, ssl, venv' ;;
     # These two cannot be started just to ask.
     dh) have dh ;;
     rabbitmq) [ -x "${RABBITMQ_SERVER:-/usr/lib/rabbitmq/bin/rabbitmq-server}" ] ;;
