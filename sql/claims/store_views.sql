@@ -2,7 +2,7 @@
 --
 -- The ring is the three claim tables that housekeeping fills and truncates one after the other (sql/ring.md). It holds
 -- the claims of plain consumers and of streams. A stream is a sequence whose contexts never end: one with arrival
--- ordering, or with positions and no final type. In the ring, the name of a stream's claim is chr(1) and its type.
+-- ordering, or with positions and no final type. store_names.sql explains the chr(1) in the name of a stream's claim.
 
 -- The claims that belong to an instance. Code outside claims/ reads them only through the next two views.
 CREATE OR REPLACE VIEW @extschema@._inbox_instance_claim AS

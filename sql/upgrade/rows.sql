@@ -97,10 +97,10 @@ BEGIN
         CONTINUE WHEN @extschema@._inbox_is_untyped(@extschema@._inbox_declaration(stored.sequence));
         CONTINUE WHEN @extschema@._inbox_bind_to_type(stored.sequence, stored.type, stored.key);
         -- Another type has taken the id, so the stored message would be refused. Give the id back to the stored
-        -- message's type. The claim names below are those that _inbox_bind_to_type() uses.
+        -- message's type.
         FOREACH rival IN ARRAY @extschema@._inbox_due_types(ARRAY[stored.sequence]) LOOP
-            PERFORM @extschema@._inbox_delete_plain_claim(repeat(chr(1), 3) || rival, stored.key, true);
+            PERFORM @extschema@._inbox_delete_plain_claim(@extschema@._inbox_bound_type_name(rival), stored.key, true);
         END LOOP;
-        PERFORM @extschema@._inbox_insert_plain_claim(repeat(chr(1), 3) || stored.type, stored.key);
+        PERFORM @extschema@._inbox_insert_plain_claim(@extschema@._inbox_bound_type_name(stored.type), stored.key);
     END LOOP;
 END $$;
