@@ -6,7 +6,7 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 
 const SOURCES = "../../src";
-const PARTS = ["inbox", "processing", "workers", "scheduler", "consumer", "index", "kafka"];
+const PARTS = ["libraries", "inbox", "processing", "workers", "scheduler", "consumer", "index", "kafka"];
 
 const rankOf = (file: string): number => PARTS.indexOf(file.split(/[/.]/)[0]);
 

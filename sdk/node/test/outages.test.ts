@@ -44,6 +44,34 @@ test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BE
   assert.deepEqual([await consumer.process({ id: "m" }), sent], ["retry", ["BEGIN", "COMMIT", "ROLLBACK", "BEGIN", "COMMIT"]]);
 });
 
+test("a tracer can add a varying comment to each query", async (t) => {
+  let count = 0;
+  const traced = new pg.Pool({ connectionString, max: 1 }).on("connect", (client) => {
+    const query = client.query.bind(client);
+    const tag = (it: pg.QueryConfig): pg.QueryConfig => ({ ...it, text: `${it.text} /* ${count++} */` });
+    Object.assign(client, { query: (it: string | pg.QueryConfig, values?: unknown[]) => query(tag(typeof it === "string" ? { text: it } : it), values) });
+  });
+  t.after(() => traced.end());
+  const outcomes = await new Consumer(traced, "billing", book).processBatch([1, 2, 3, 4].map((id) => ({ id })));
+  assert.deepEqual(outcomes, Array(4).fill("processed"));
+});
+
+test("a take that the driver refuses on a healthy connection is no outage", async (t) => {
+  const refusing = interceptedPool(t, (text, send) => (text.includes("inbox_take") ? Promise.reject(new Error("refused")) : send()));
+  const consumer = new Consumer(refusing, "billing", book);
+  await assert.rejects(consumer.process({ id: "from the broker" }), /refused/);
+  await consumer.put({ id: "stored" });
+  assert.deepEqual([await consumer.processBatch(await consumer.poll(1)), await stored()], [["retry"], [1]]);
+});
+
+test("a take that the driver stops waiting for is postponed, although its connection survives", async (t) => {
+  const hasty = interceptedPool(t, (text, send) => {
+    const answer = send();
+    return text.includes("inbox_take") ? Promise.reject(new Error("Query read timeout")) : answer;
+  });
+  assert.deepEqual([await new Consumer(hasty, "billing", book).process({ id: "m" }), await stored()], ["postponed", [0]]);
+});
+
 test("a session that ends right after its login does not end the process", async (t) => {
   const own = new pg.Pool({ connectionString });
   t.after(() => own.end());

@@ -1,6 +1,7 @@
 // Gets a connection from the application's pool.
 
-import { Client, type Pool, type PoolClient } from "pg";
+import type { Pool, PoolClient } from "pg";
+import { isReady } from "../libraries/pg.js";
 import { log, type Logger } from "./log.js";
 import { connect } from "./logins.js";
 import { setImmediate } from "./time.js";
@@ -18,17 +19,6 @@ interface PoolState {
 const pools = new WeakMap<Pool, PoolState>();
 /** Whether a connection was inside a transaction when the pool last handed it out. */
 const wasOpen = new WeakMap<PoolClient, boolean>();
-
-/**
- * Refuses a pg that cannot tell whether a connection is inside a transaction. Yarn and pnpm only warn about a peer's
- * version, and the pool can come from another copy of pg than ours.
- */
-export function checkPg(pool: Pool & { Client?: typeof Client }): void {
-  // A pool's Client can also be a function that returns one, whose prototype says nothing.
-  const prototype: Partial<Client> | undefined = (pool.Client ?? Client).prototype;
-  if (!prototype?.query || prototype.getTransactionStatus) return;
-  throw new Error("the pool's pg is too old for sequential-inbox: install 8.23 or later");
-}
 
 /**
  * Returns a connection that is outside a transaction. It closes those that somebody has released inside one, because
@@ -68,9 +58,6 @@ export async function explainingBegin(pool: Pool, begin: Promise<unknown>): Prom
     throw new Error(`BEGIN has failed after a connection inside a transaction was closed. ${TEST_HINT}`, { cause });
   }
 }
-
-/** Whether no statement is running or queued. pg's declarations lack this member, and so does pg-native. */
-export const isReady = (client: PoolClient & { readyForQuery?: boolean }): boolean => client.readyForQuery === true;
 
 function watch(pool: Pool): PoolState {
   const state = { acquired: 0, hasClosedOpen: false };

@@ -1,6 +1,7 @@
 // Reads what a handler or the driver has thrown. JavaScript can throw any value.
 
 import { inspect } from "node:util";
+import { PRISMA_CAUSE, PRISMA_SQLSTATE } from "../libraries/prisma.js";
 
 /** The error names only the type of a value that is no number, because the value could be a payload. */
 export function wrongType(name: string, expected: string, value: unknown): TypeError {
@@ -19,7 +20,7 @@ export function checkName(name: string, value: string): void {
  */
 export function sqlstateOf(error: unknown): string | undefined {
   const codes = chainOf(error).flatMap((it) => {
-    const code = property(it, "originalCode") ?? property(it, "code"); // the first is that of @prisma/client
+    const code = property(it, PRISMA_SQLSTATE) ?? property(it, "code");
     if (typeof code !== "string") return [];
     // Other errors have codes of five characters too, such as EPIPE. Only those from the server have a severity.
     const isSqlstate = /^\d[0-9A-Z]{4}$/.test(code) || (/^[0-9A-Z]{5}$/.test(code) && property(it, "severity"));
@@ -43,17 +44,10 @@ export function noteRecord(error: unknown, headers: unknown): void {
 
 /** Whether the inbox has refused a record's context, because the consumer has no sequence. No repeat can cure that. */
 export function lacksSequence(error: unknown): boolean {
-  // The application's own hooks and policies can raise this SQLSTATE too.
-  return records.has(Object(error)) && sqlstateOf(error) === "42704" && String(error).includes("is not declared");
+  return records.has(Object(error)) && chainOf(error).some((it) => property(it, "constraint") === "inbox_declared");
 }
 
 export const notedRecord = (error: unknown): unknown => records.get(Object(error));
-
-/** Whether a statement has met a timeout or a conflict, or has lost its connection (W10). */
-export function isInterruption(error: unknown): boolean {
-  const sqlstate = sqlstateOf(error);
-  return sqlstate === undefined || /^(08|40|57|25P03|55P03)/.test(sqlstate);
-}
 
 /**
  * The errors that parsers throw for bad input. A missing field causes a TypeError, and truncated bytes cause a
@@ -136,7 +130,7 @@ export function chainOf(error: unknown): unknown[] {
   const chain = new Set([error]);
   for (const link of chain) {
     const members = property(link, "errors");
-    const prismaCause = property(property(link, "meta"), "driverAdapterError");
+    const prismaCause = PRISMA_CAUSE.reduce(property, link);
     for (const next of [property(link, "cause"), prismaCause, ...(Array.isArray(members) ? members : [])]) {
       if (next !== undefined && next !== null && chain.size < MAX_CHAIN) chain.add(next);
     }

@@ -7,10 +7,9 @@ import { describe, sqlstateOf } from "./errors.js";
 import type { Arguments, Message } from "./message.js";
 import { booleansOf, isTrue } from "./parsers.js";
 import { handOut } from "./payloads.js";
-import { statementName } from "./session.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
 import { interval, now } from "./time.js";
-import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes, type Prepared } from "./transaction.js";
+import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 /** The options of a consumer that its calls pass to the inbox. */
@@ -62,8 +61,6 @@ export class Inbox {
   readonly #settings: Settings;
   readonly #polls = new Patience();
   readonly #calls = new Patience();
-  /** The statements of take(), by the names of their arguments. */
-  readonly #takes = new Map<string, Prepared>();
   readonly #storedName: string;
   readonly #quotedSchema: string;
 
@@ -79,9 +76,7 @@ export class Inbox {
   }
 
   async take(transaction: Transaction, message: Arguments): Promise<boolean> {
-    const [statement, values] = [this.#takeOf(message), this.#valuesOf(message)];
-    const row = await this.#calls.within(this.#settings.leaseMs, (ms) => transaction.queryPrepared(statement, values, ms));
-    return isTrue(row?.result);
+    return isTrue(await this.#call(transaction, "inbox_take", message));
   }
 
   /** The messages must all come from the broker, with their content, or all from a poll, without it. */
@@ -203,13 +198,6 @@ export class Inbox {
   async #callWithin<T extends string>(transaction: Transaction, name: string, args: Arguments, deadlineMs: number): Promise<T> {
     const [row] = await transaction.query(this.#textOf(name, args), this.#valuesOf(args), deadlineMs);
     return row?.result;
-  }
-
-  #takeOf(args: Arguments): Prepared {
-    return this.#takes.getOrInsertComputed(Object.keys(args).join(), () => {
-      const text = `${this.#textOf("inbox_take", args)}, pg_catalog.pg_backend_pid()::text AS pid`;
-      return { name: statementName(text), text };
-    });
   }
 
   #textOf(name: string, args: Arguments): string {

@@ -1,7 +1,7 @@
 // Installs or upgrades the inbox (W27, W39).
 
 import type { Pool } from "pg";
-import { checkPg } from "./checkout.js";
+import { checkPg } from "../libraries/pg.js";
 import { checkName, sqlstateOf } from "./errors.js";
 import { after } from "./time.js";
 import { Transaction } from "./transaction.js";

@@ -4,14 +4,10 @@
 // set it. A login of the application is ended only if it has kept us out of a full pool for as long.
 
 import type { Pool, PoolClient } from "pg";
+import { loginsOf, socketOf } from "../libraries/pg.js";
 import { after, clearTimeout } from "./time.js";
 
 const LOGIN_MS = 30_000;
-
-// pg has these members, but its declarations lack them.
-type PoolWithClients = Pool & { _clients?: (PoolClient & { _connecting?: boolean })[] };
-
-const loginsOf = (pool: PoolWithClients): PoolClient[] => pool._clients?.filter((it) => it._connecting) ?? [];
 
 /** Like pool.connect(), but ends the logins for which it waits too long. It rejects if one of them was its own. */
 export function connect(pool: Pool): Promise<PoolClient> {
@@ -30,7 +26,6 @@ export function connect(pool: Pool): Promise<PoolClient> {
   return connected.finally(() => clearTimeout(timer));
 }
 
-/** A client of pg-native has no `connection`. */
 function giveUp(client: PoolClient): void {
-  client.connection?.stream.destroy(new Error(`the database has not answered a login within ${LOGIN_MS} ms`));
+  socketOf(client)?.destroy(new Error(`the database has not answered a login within ${LOGIN_MS} ms`));
 }

@@ -1,12 +1,13 @@
-import type { DatabaseError, Pool, PoolClient, PoolConfig, QueryResult, QueryResultRow } from "pg";
-import { cancelStatement } from "./cancel.js";
-import { checkOut, explainingBegin, isReady, TEST_HINT } from "./checkout.js";
+import type { Pool, PoolClient, QueryResult, QueryResultRow } from "pg";
+import { Answers, hasQueryTimeout, isReady, requestCancel, socketOf } from "../libraries/pg.js";
+import { checkOut, explainingBegin, TEST_HINT } from "./checkout.js";
 import { Commits, DEADLINE_MS, DeadlineError } from "./deadlines.js";
 import { chainOf, sqlstateOf } from "./errors.js";
 import { log, type Logger } from "./log.js";
 import { ownParsers } from "./parsers.js";
-import { Session } from "./session.js";
-import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from "./time.js";
+import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate, waitAtMost } from "./time.js";
+
+const CANCEL_MS = 5000;
 
 /**
  * Sends COMMIT without the pool's query_timeout. While the synchronous standby is down, that timeout would abandon one
@@ -15,9 +16,15 @@ import { after, clearImmediate, clearTimeout, MAX_TIMER_MS, setImmediate } from 
  * pg ignores a timeout of 0, so we pass the longest one. If the pool has none, we pass none either, because a test's
  * fake timers could fire it.
  */
-function sendCommit(client: PoolClient & { connectionParameters?: PoolConfig }): Promise<QueryResult> {
+function sendCommit(client: PoolClient): Promise<QueryResult> {
   const commit = { text: "COMMIT", query_timeout: MAX_TIMER_MS };
-  return client.query(client.connectionParameters?.query_timeout ? commit : "COMMIT");
+  return client.query(hasQueryTimeout(client) ? commit : "COMMIT");
+}
+
+async function cancelStatement(pool: Pool, client: PoolClient): Promise<void> {
+  const request = requestCancel(pool, client);
+  await waitAtMost(CANCEL_MS, request.ended);
+  request.close();
 }
 
 /** Several statements have a result each. */
@@ -29,6 +36,8 @@ const refusals = new WeakSet<object>();
 const outages = new WeakSet<object>();
 const losses = new WeakSet<object>();
 const outdated = new WeakSet<object>();
+/** The errors with which the driver has stopped waiting for a statement, as at the pool's query_timeout. */
+const abandoned = new WeakSet<object>();
 
 /**
  * With testPool, these replace BEGIN, COMMIT and ROLLBACK. The last one begins with a comment, because
@@ -77,6 +86,16 @@ export const isRefusedConnection = (error: unknown): boolean => refusals.has(Obj
 /** Whether the failed transaction's connection was dead, silent, read-only or outdated. */
 export const isLoss = (error: unknown): boolean => chainOf(error).some((it) => losses.has(Object(it)));
 
+/**
+ * Whether a statement of ours has met a timeout or a conflict, or has lost its connection (W10). If the driver or a
+ * wrapper refuses a statement on a healthy connection, that is no interruption, because it may do so for ever.
+ */
+export function isInterruption(error: unknown): boolean {
+  const sqlstate = sqlstateOf(error);
+  if (sqlstate !== undefined) return /^(08|40|57|25P03|55P03)/.test(sqlstate);
+  return isLoss(error) || chainOf(error).some((it) => abandoned.has(Object(it)));
+}
+
 /** What the transactions of one consumer share. */
 export interface Database {
   readonly pool: Pool;
@@ -98,17 +117,6 @@ export interface Modes {
   isLocal?: boolean;
   /** Statements to send after BEGIN. The transaction's work gets their rows. */
   setUp?: string;
-  /**
-   * Whether BEGIN may share a round trip with the work's first statement, which must be a call of queryPrepared(). A dead
-   * connection is then noticed only at that statement's longer deadline, so only a loop with a backlog should ask for it.
-   */
-  joinsBegin?: boolean;
-}
-
-/** A statement that each message needs. Its first row must have the backend's process id as `pid`. */
-export interface Prepared {
-  readonly name: string;
-  readonly text: string;
 }
 
 /** A transaction on a connection of the pool. */
@@ -127,28 +135,13 @@ export class Transaction {
    */
   hasRunHandler = false;
   readonly #database: Database;
-  readonly #session: Session;
-  /** The BEGIN that goes with the next statement. */
-  #unsentBegin: string | undefined;
   #isCommitting = false;
   #state: "open" | "released" | "discarded" = "open";
   #killed: Promise<void> | undefined;
   #reject = (_reason: Error): void => {};
-  /**
-   * The transaction status that the server has last reported: I for none, T for an open one, and E for a failed one.
-   */
-  #status: string | undefined;
-  /**
-   * How many of the server's answers have had the status I. Only that of our COMMIT may have it, or somebody else has
-   * ended the transaction.
-   */
-  #idleAnswers = 0;
+  /** Only the answer to our COMMIT may have the status I, or somebody else has ended the transaction. */
+  readonly #answers: Answers;
   readonly #onError = (error: Error): void => void (this.lost ??= error);
-  readonly #onServerError = (error: DatabaseError): void => void (error.severity === "FATAL" && this.#onError(error));
-  readonly #onReady = ({ status }: { status: string }): void => {
-    this.#status = status;
-    if (status === "I") this.#idleAnswers++;
-  };
 
   static async connect(database: Database): Promise<Transaction> {
     try {
@@ -163,13 +156,13 @@ export class Transaction {
 
   private constructor(database: Database, client: PoolClient) {
     this.#database = database;
-    this.#session = Session.of(database.pool, client);
+    this.#answers = new Answers(client, this.#onError);
     this.client = client.on("error", this.#onError); // without a listener, a lost connection ends the process
   }
 
   /** Whether the server has reported the end of the transaction. A later BEGIN would start another one. */
   get hasEnded(): boolean {
-    return this.#idleAnswers > 0;
+    return this.#answers.idleCount > 0;
   }
 
   /** Commits if `work` resolves, and otherwise rolls back. */
@@ -197,8 +190,7 @@ export class Transaction {
       throw error;
     }
     const shown = await this.#begin(modes);
-    // A client of pg-native has no `connection`.
-    this.client.connection?.on("readyForQuery", this.#onReady).on("errorMessage", this.#onServerError);
+    this.#answers.idleCount = 0; // the connection's last user may have left a COMMIT running
     const result = await work(shown);
     this.#isCommitting = true;
     await (isLocal ? this.#commit(DEADLINE_MS) : commits.run(this.#database.leaseMs, (ms) => this.#commit(ms)));
@@ -210,12 +202,12 @@ export class Transaction {
    * With testPool, the modes are ignored: a savepoint cannot change the isolation level, and local settings would
    * outlast it.
    */
-  async #begin({ isolation, isLocal, setUp, joinsBegin }: Modes): Promise<QueryResultRow[]> {
+  async #begin({ isolation, isLocal, setUp }: Modes): Promise<QueryResultRow[]> {
     const { pool, testPool } = this.#database;
     if (testPool) return this.query(IN_TEST.begin).catch(explainMissingTest);
     const begin = isolation === undefined ? "BEGIN" : `BEGIN ISOLATION LEVEL ${isolation}`;
-    if (joinsBegin && this.#session.canJoinBegin) this.#unsentBegin = begin;
-    else await explainingBegin(pool, this.query(begin));
+    await explainingBegin(pool, this.query(begin));
+    this.#answers.checkPg();
     const settings = [isLocal && "SET LOCAL synchronous_commit = local", setUp].filter(Boolean).join("; ");
     return settings ? this.query(settings) : [];
   }
@@ -228,7 +220,7 @@ export class Transaction {
   async #commit(deadlineMs: number): Promise<void> {
     if (this.#database.testPool) return void (await this.query(IN_TEST.commit));
     const { command } = await this.#send("COMMIT", [], deadlineMs);
-    if (command === "ROLLBACK" || (this.#status !== undefined && this.#idleAnswers !== 1)) {
+    if (command === "ROLLBACK" || (this.#answers.status !== undefined && this.#answers.idleCount !== 1)) {
       const reason = "the pool must not share a connection, or wrap it in a transaction";
       throw (this.lost ??= new Error(`COMMIT has not committed: ${reason}. ${TEST_HINT}`));
     }
@@ -238,26 +230,7 @@ export class Transaction {
     return rowsOf(await this.#send<Row>(text, values, deadlineMs));
   }
 
-  /** Returns the statement's first row. It is prepared only if the connection keeps it: see session.ts. */
-  async queryPrepared({ name, text }: Prepared, values: unknown[], deadlineMs: number): Promise<QueryResultRow | undefined> {
-    const isNamed = this.#session.canPrepare;
-    try {
-      const [row] = rowsOf(await this.#send(text, values, deadlineMs, isNamed ? name : undefined));
-      this.#session.noteAnswer(row?.pid);
-      return row;
-    } catch (error) {
-      // The statement is missing, or exists already, so the session is not the one that we took it for.
-      if (isNamed && /^(26000|42P05)$/.test(sqlstateOf(error) ?? "")) {
-        this.#session.noteLostStatement();
-        outages.add(Object(error));
-      }
-      throw error;
-    }
-  }
-
-  async #send<Row extends QueryResultRow>(text: string, values: unknown[], deadlineMs: number, name?: string): Promise<QueryResult<Row>> {
-    const begin = this.#unsentBegin;
-    this.#unsentBegin = undefined;
+  async #send<Row extends QueryResultRow>(text: string, values: unknown[], deadlineMs: number): Promise<QueryResult<Row>> {
     this.#checkUsable();
     let silence: Error | undefined;
     let verdict: NodeJS.Immediate | undefined;
@@ -274,14 +247,15 @@ export class Transaction {
       if (text === "COMMIT") return await sendCommit(this.client);
       // pg copies a query object at some cost. Our queries without values return only text, which needs no parser.
       if (values.length === 0) return await this.client.query<Row>(text);
-      const query = { name, text, values, types: ownParsers };
-      return await (begin === undefined ? this.client.query<Row>(query) : this.#session.sendAfterBegin(begin, query));
+      // The statement has no name, because a pooler could lose it, and pg refuses a name whose text a tracer has changed.
+      return await this.client.query<Row>({ text, values, types: ownParsers });
     } catch (error) {
       // If the database is read-only (25006) or short of resources (class 53), that is an outage. The exception is a
       // COMMIT that runs a handler's deferred triggers, because the message may then be the cause.
       const runsHandlersCode = text === "COMMIT" && this.hasRunHandler;
       if (!runsHandlersCode && /^(25006|53)/.test(sqlstateOf(error) ?? "")) outages.add(Object(error));
       if (!runsHandlersCode) noteOutdatedLibrary(error);
+      if (!isReady(this.client)) abandoned.add(Object(error));
       throw silence ?? error;
     } finally {
       clearTimeout(timer);
@@ -296,7 +270,7 @@ export class Transaction {
   async checkIntact(): Promise<void> {
     this.#checkUsable();
     try {
-      if (!isReady(this.client) || this.#status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
+      if (!isReady(this.client) || this.#answers.status !== "T") await this.query("SAVEPOINT inbox_check; RELEASE inbox_check");
     } catch (error) {
       if (!this.hasEnded) throw error;
     }
@@ -330,7 +304,7 @@ export class Transaction {
   async kill({ isSilent = false } = {}): Promise<void> {
     if (this.#state !== "open") return;
     this.#state = "discarded";
-    const socket = this.client.connection?.stream;
+    const socket = socketOf(this.client);
     socket?.pause(); // pg sends the next queued statement when it reads a reply
     // We cancel the running statement, which would otherwise keep its locks after the close. PgBouncer forwards a
     // cancel request only while the connection is open. A COMMIT is never cancelled: it would stay committed, and only
@@ -351,7 +325,7 @@ export class Transaction {
   #release(state: "released" | "discarded"): void {
     if (this.#state !== "open") return;
     this.#state = state;
-    this.client.connection?.off("readyForQuery", this.#onReady).off("errorMessage", this.#onServerError);
+    this.#answers.unwatch();
     this.client.off("error", this.#onError).release(state === "discarded");
   }
 }

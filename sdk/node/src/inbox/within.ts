@@ -1,5 +1,6 @@
 // Runs a statement in the caller's transaction, whichever library it is from.
 
+import { isDrizzle, runInDrizzle, type Drizzle } from "../libraries/drizzle.js";
 import { wrongType } from "./errors.js";
 
 type PrismaClient = { $executeRawUnsafe(sql: string, ...values: unknown[]): PromiseLike<unknown> };
@@ -9,7 +10,6 @@ type Prisma = {
   execute(plan: never): Promise<unknown>;
 };
 type Kysely = { executeQuery(query: object): Promise<unknown> };
-type Drizzle = { _: { session: { prepareQuery(query: object, ...options: unknown[]): { execute(): Promise<unknown> } } } };
 type Knex = { raw(sql: string, values: unknown[]): PromiseLike<unknown> };
 type PgOrTypeOrm = { query(sql: string, values: unknown[]): Promise<unknown> };
 
@@ -30,7 +30,7 @@ export function runWithin(within: Within, sql: string, values: unknown[]): Promi
       const query = { kind: "RawNode", sqlFragments: [sql], parameters: [] };
       return within.executeQuery({ sql, parameters: values, query, queryId: { queryId: "inbox_put" } });
     }
-    if ("_" in within) return within._.session.prepareQuery({ sql, params: values }, undefined, undefined, false).execute();
+    if (isDrizzle(within)) return runInDrizzle(within, sql, values);
     if ("raw" in within) return within.raw(sql.replaceAll("?", "\\?").replace(/=> \$\d+/g, "=> ?"), values);
     if ("query" in within) return within.query(sql, values);
   }

@@ -1,21 +1,8 @@
 import type { PoolClient, QueryResult } from "pg";
 import type { Transaction } from "../inbox/transaction.js";
+import { checkCursor, failQuery, isOpenCursor, isSubmittable, type Callback, type Submittable } from "../libraries/pg-cursor.js";
 import { Nesting, type OnWeakIsolation } from "./nesting.js";
 import { controlOf } from "./transaction-statements.js";
-
-type Callback = (error: Error | null, result?: QueryResult) => void;
-
-/** A query object that talks to the server itself, such as those of pg-cursor and pg-copy-streams. */
-interface Submittable {
-  submit: unknown;
-  callback?: Callback | undefined;
-  handleError(error: Error, connection: unknown): void;
-  on?(event: "error", listener: Callback): unknown;
-  /** Only pg-cursor has a state. */
-  state?: string;
-  /** pg-query-stream wraps a cursor. */
-  cursor?: Submittable;
-}
 
 const ENDED = "the handler has ended, so its connection cannot be used: await all of its queries";
 
@@ -72,10 +59,7 @@ export class Loan {
   checkClosed(): void {
     if (this.nesting.failure) throw this.nesting.failure;
     if (this.nesting.isOpen) throw new Error("the handler has left a nested transaction open");
-    const states = this.#submitted.map((it) => (it.cursor ?? it).state);
-    if (states.some((it) => it === "initialized" || it === "submitted" || it === "idle" || it === "busy")) {
-      throw new Error("the handler has left a cursor open");
-    }
+    if (this.#submitted.some(isOpenCursor)) throw new Error("the handler has left a cursor open");
   }
 
   /** Throws if a query was refused, because a COMMIT would then keep only a part of the handler's writes. */
@@ -96,7 +80,10 @@ export class Loan {
       if (isSubmittable(query)) return this.#refuse(args, "a query object cannot begin or end a transaction");
       return answer(args, this.nesting.run(control));
     }
-    if (isSubmittable(query)) this.#submitted.push(query);
+    if (isSubmittable(query)) {
+      checkCursor(query);
+      this.#submitted.push(query);
+    }
     const { client } = this.#transaction;
     return Reflect.apply(client.query, client, args);
   }
@@ -107,8 +94,7 @@ export class Loan {
     this.#refusal ??= error;
     const [query] = args;
     if (!isSubmittable(query)) return answer(args, Promise.reject(error));
-    query.callback ??= callbackOf(args);
-    process.nextTick(() => query.handleError(error, undefined));
+    failQuery(query, error, callbackOf(args));
     return query;
   }
 }
@@ -126,8 +112,4 @@ function callbackOf(args: unknown[]): Callback | undefined {
 function textOf(query: unknown): string {
   const text = typeof query === "string" ? query : (query as { text?: unknown } | undefined)?.text;
   return typeof text === "string" ? text : "";
-}
-
-function isSubmittable(query: unknown): query is Submittable {
-  return typeof (query as Partial<Submittable> | undefined)?.submit === "function";
 }

@@ -8,6 +8,7 @@ import { Pool, type PoolClient } from "pg";
 import { wrongType } from "../inbox/errors.js";
 import type { Message } from "../inbox/message.js";
 import { MAX_TIMER_MS } from "../inbox/time.js";
+import { managerOn, type DataSource } from "../libraries/typeorm.js";
 import { checkWrappable, listHandlerOf } from "./bulk.js";
 import type { Handler } from "./handler.js";
 import { nestingOf } from "./loan.js";
@@ -27,7 +28,6 @@ type Kysely<Tx> = { transaction(): { execute(body: Body<Tx>): Promise<unknown> }
 type PrismaClient<Tx> = { $transaction(body: Body<Tx>, options: { maxWait: number; timeout: number }): Promise<unknown> };
 type Prisma<Tx> = { transaction(body: Body<Tx>, options: { timeout: null }): Promise<unknown> };
 type EntityManager = { transaction(body: Body<unknown>): Promise<unknown> };
-type DataSource<Tx> = { createQueryRunner(): { manager: Tx; connect(): Promise<unknown> } };
 type Knex<Tx> = { transaction(body: Body<Tx>, config: { connection: unknown }): Promise<unknown> };
 
 /** `withDrizzle((pool) => drizzle(pool, { schema }), async (tx, message) => …)` */
@@ -99,41 +99,46 @@ export function withTypeOrm<Tx extends EntityManager, Input = Message>(
   handle: OrmHandler<Tx, OrMessage<Input>>,
 ): Handler<Input> {
   if (typeof dataSource?.createQueryRunner !== "function") throw wrongType("the first argument", "a DataSource", dataSource);
-  return inTransaction(handle, (db, body) => {
-    const runner = dataSource.createQueryRunner();
-    runner.connect = async () => db;
-    return runner.manager.transaction(() => body(runner.manager));
+  return inTransaction(dataSource, handle, (db, body) => {
+    const manager = managerOn(dataSource, db);
+    return manager.transaction(() => body(manager));
   });
 }
 
 /** `withKnex(knex, async (trx, message) => …)` */
 export function withKnex<Tx, Input = Message>(knex: Knex<Tx>, handle: OrmHandler<Tx, OrMessage<Input>>): Handler<Input> {
   if (typeof knex?.transaction !== "function") throw wrongType("the first argument", "an instance of Knex", knex);
-  return inTransaction(handle, (db, body) => knex.transaction(body, { connection: db }));
+  return inTransaction(knex, handle, (db, body) => knex.transaction(body, { connection: db }));
 }
 
-const originals = new WeakMap<object, object>();
+const parts = new WeakMap<object, object[]>();
 
-/** Returns the function that the application has written. */
-export function originalOf(handle: object): object {
+/** Returns what the application has given to our wrappers: its function, and its ORM, which can belong to a tenant. */
+export function partsOf(handle: object): object[] {
   const inner = listHandlerOf(handle) ?? handle;
-  return originals.get(inner) ?? inner;
+  return parts.get(inner) ?? [inner];
 }
 
 function inTransaction<Tx, Input>(
+  orm: object,
   handle: OrmHandler<Tx, OrMessage<Input>>,
   transact: (db: PoolClient, body: Body<Tx>) => Promise<unknown>,
 ): Handler<Input> {
   checkWrappable(handle);
   const handler: Handler<Input> = async (db, message, signal = new AbortController().signal) => {
     let result: Promise<unknown> | undefined;
-    nestingOf(db)?.shareNext();
-    await transact(db, async (tx) => (result = Promise.resolve(handle(tx, message as OrMessage<Input>, signal))));
+    const nesting = nestingOf(db);
+    nesting?.shareNext();
+    await transact(db, async (tx) => {
+      // A new release of the ORM could ignore our connection, and the handler would then write outside our transaction.
+      if (nesting?.isOpen === false) throw new Error("the ORM has not begun its transaction on the handler's connection: use a version that we test");
+      return (result = Promise.resolve(handle(tx, message as OrMessage<Input>, signal)));
+    });
     // If the handler calls trx.commit() or trx.rollback(), Knex returns without waiting for the handler, so we wait
     // here.
     return result;
   };
-  originals.set(handler, handle);
+  parts.set(handler, [handle, orm]);
   return handler;
 }
 
@@ -166,7 +171,7 @@ function withLendingPool<Orm, Tx, Input>(
   const connect = async (): Promise<PoolClient> => adapt(offers.getStore()?.pop() ?? (await refuse()), orm, pool);
   const pool: Pool = Object.assign(new Pool(), { connect, query: refuse, Client: RefusedClient });
   const orm: Orm = create(pool);
-  return inTransaction(handle, (db, body) => {
+  return inTransaction(create, handle, (db, body) => {
     const offer = [db];
     return offers.run(offer, transact, orm, async (tx) => {
       if (offer.length > 0) throw new Error("the ORM has used a connection of its own: make its client from the given pool");

@@ -2,12 +2,12 @@
 
 import type { QueryResultRow } from "pg";
 import { decisionOf, Postpone } from "../inbox/decisions.js";
-import { isConflict, isInterruption, kindOf, mayBeInvalid, noteRecord } from "../inbox/errors.js";
+import { isConflict, kindOf, mayBeInvalid, noteRecord } from "../inbox/errors.js";
 import { BATCH_LIMITS, type Inbox } from "../inbox/inbox.js";
 import { debugFailure, logFailure, warnOnce } from "../inbox/log.js";
 import { payloadBytes } from "../inbox/message.js";
 import { nextIteration, now } from "../inbox/time.js";
-import { isOutage, type Isolation, type Modes, type Transaction } from "../inbox/transaction.js";
+import { isInterruption, isOutage, type Isolation, type Transaction } from "../inbox/transaction.js";
 import { MIN_BATCH, type BatchSize } from "./batch-size.js";
 import { nextList } from "./bulk.js";
 import type { Runner } from "./handler.js";
@@ -50,7 +50,6 @@ export class Processor {
   readonly #size: BatchSize;
   readonly #lists: ListLength;
   readonly #turns: Turns;
-  readonly #joinsBegin: boolean;
   readonly #runner: Runner;
   readonly #settings: Settings;
   /** The open transactions, each with the time at which its running handler has started. */
@@ -59,19 +58,11 @@ export class Processor {
   readonly #losses = new Map<string, number>();
   #cancellation: Error | undefined;
 
-  /** `joinsBegin` is the mode of the transactions that have a single message. */
-  constructor(
-    inbox: Inbox,
-    runner: Runner,
-    settings: Settings,
-    { batches, lists, turns }: Experience,
-    { joinsBegin = false }: Pick<Modes, "joinsBegin">,
-  ) {
+  constructor(inbox: Inbox, runner: Runner, settings: Settings, { batches, lists, turns }: Experience) {
     this.inbox = inbox;
     this.#size = batches;
     this.#lists = lists;
     this.#turns = turns;
-    this.#joinsBegin = joinsBegin;
     this.#runner = runner;
     this.#settings = settings;
   }
@@ -166,7 +157,7 @@ export class Processor {
         taken = transaction;
         await this.#finish(transaction, [await this.#handle(transaction, [job])]);
         return "processed";
-      }, { joinsBegin: this.#joinsBegin });
+      });
     } catch (error) {
       if (this.#cancellation) throw this.#cancellation;
       if (raiseIsolation([job], error)) return this.#processAlone(job, span);
@@ -212,7 +203,7 @@ export class Processor {
         running = undefined;
         if (loans.length > 0) await this.#finish(transaction, loans, before?.lock_timeout);
         return results;
-      }, { setUp: BATCH_LIMITS });
+      }, BATCH_LIMITS);
       this.#size.afterBatch(generation, now() - start, jobs.length);
       return jobs.map((job, index) => {
         const outcome = areTaken[index] ? "processed" : "not_taken";
@@ -282,9 +273,9 @@ export class Processor {
     jobs: Job[],
     connected: Transaction | undefined,
     work: (transaction: Transaction, shown: QueryResultRow[]) => Promise<T>,
-    { setUp, joinsBegin }: Modes = {},
+    setUp?: string,
   ): Promise<T> {
-    const modes = { isolation: this.#isolationOf(jobs), setUp, joinsBegin };
+    const modes = { isolation: this.#isolationOf(jobs), setUp };
     const transact = async (): Promise<T> => {
       const transaction = connected ?? (await this.inbox.connect());
       if (this.#cancellation) void transaction.kill();

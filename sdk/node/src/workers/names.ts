@@ -1,14 +1,14 @@
 // Refuses two handlers under one consumer's name. A poll returns all due messages of that name, so each handler would
-// get messages that are meant for the other.
+// get messages that are meant for the other. Two closures with the same code count as two handlers, because we cannot see
+// what they have captured, such as a tenant.
 
 import { Client, type Pool } from "pg";
-import { warn } from "../inbox/log.js";
 import type { Settings } from "../processing/policy.js";
 
 interface Working {
   pool: Pool;
   settings: Settings;
-  handle: object;
+  handlerParts: object[];
   stop: AbortSignal;
 }
 
@@ -16,22 +16,16 @@ const working = new Set<Working>();
 
 /** Throws if another handler works under this name. Returns a function that releases the name. */
 export function reserveName(ours: Working): () => void {
-  const rivals = [...working].filter((it) => it.handle !== ours.handle && !it.stop.aborted && isSameConsumer(it, ours));
-  const advice = "give each handler its own name, or dispatch by type in one handler";
-  if (rivals.some((it) => codeOf(it.handle) !== codeOf(ours.handle))) {
+  if ([...working].some((it) => !it.stop.aborted && !isSameHandler(it, ours) && isSameConsumer(it, ours))) {
+    const advice = "give each handler its own name, or dispatch by type in one handler. For more workers, reuse the same function";
     throw new Error(`another handler already works as the consumer ${JSON.stringify(ours.settings.name)}: ${advice}`);
   }
-  // Two closures with the same code may be the same handler, made in a loop. We cannot see what they have captured, so
-  // we only warn.
-  if (rivals.length > 0) warn(ours.settings, `two functions work under this name, and share its messages. If they differ, ${advice}`);
   working.add(ours);
   return () => working.delete(ours);
 }
 
-/** Returns a function's source, or the name of a bound function, which shows no source. */
-function codeOf(handle: object): string {
-  const code = String(handle);
-  return code.endsWith("{ [native code] }") ? Reflect.get(handle, "name") : code;
+function isSameHandler({ handlerParts: a }: Working, { handlerParts: b }: Working): boolean {
+  return a.length === b.length && a.every((it, index) => it === b[index]);
 }
 
 function isSameConsumer(a: Working, b: Working): boolean {

@@ -3,10 +3,9 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { test } from "node:test";
-import pg from "pg";
 import { Consumer, type Message, type Outcome } from "sequential-inbox";
 import { Ignore } from "sequential-inbox/kafka";
-import { billing, book, connectionString, ledger, memoryLogger, pool } from "../support.js";
+import { billing, book, ledger, memoryLogger, pool } from "../support.js";
 import { Broker, TIMESTAMP } from "./broker.js";
 import { booked, records } from "./scenes.js";
 import { Service } from "./service.js";
@@ -81,29 +80,3 @@ test("an override that passes its messages to another consumer gets whole polls 
   await booked(service, 2);
   assert.deepEqual(sizes, [2]);
 });
-
-for (const isWrapped of [false, true]) {
-  const name = isWrapped ? "a wrapper of query sees each BEGIN" : "BEGIN shares the take's round trip";
-  test(`in a backlog, ${name}, and a failure is rolled back`, async (t) => {
-    t.mock.method(performance, "now", () => 0); // on a busy machine, a connection would seem idle
-    const [broker, own] = [await Broker.start(t), new pg.Pool({ connectionString, max: 2 })];
-    t.after(() => void own.end());
-    const counts = { trips: 0, statements: 0 };
-    own.on("connect", (client) => {
-      client.connection.on("readyForQuery", () => counts.trips++).on("commandComplete", () => counts.statements++);
-      if (isWrapped) client.query = client.query.bind(client);
-    });
-    const seen: (typeof counts)[] = [];
-    const consumer = new Consumer(own, "billing", async (db, message) => {
-      seen.push({ ...counts });
-      await book(db, message);
-      assert.notEqual(message.id, "a6");
-    }, { concurrency: 2 });
-    t.mock.method(consumer, "work", async () => {}); // so that only tasks send statements
-    broker.send(0, records("a1 a2 a3 a4 a5 a6 b1"));
-    const service = new Service(t, consumer, broker.options);
-    await booked(service, 6);
-    assert.deepEqual([seen[4].trips - seen[3].trips, seen[4].statements - seen[3].statements], [isWrapped ? 5 : 4, 5]);
-    assert.deepEqual(await ledger(), ["a1", "a2", "a3", "a4", "a5", "b1"]);
-  });
-}

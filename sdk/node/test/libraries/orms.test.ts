@@ -253,6 +253,14 @@ test("a global client is refused before the handler runs", async () => {
   assert.match(await lastError(), /make its client from the given pool/);
 });
 
+test("a TypeORM that ignores our connection is refused before the handler runs", async (t) => {
+  const runner = dataSource.createQueryRunner();
+  t.after(() => runner.release());
+  const changed = { createQueryRunner: () => ({ manager: runner.manager, connect: async () => {} }) };
+  assert.equal(await billing(withTypeOrm(changed, () => assert.fail("it has run"))).process({ id: "m" }), "retry");
+  assert.match(await lastError(), /has not begun its transaction on the handler's connection/);
+});
+
 test("Kysely opens no connection to abort a query, because that could reach another server", async (t) => {
   const handle = withKysely(createKysely, async (trx) => {
     const connect = t.mock.method(pg.Client.prototype, "connect", () => Promise.reject(new Error("a stray connection")));
@@ -298,10 +306,11 @@ test("the message's type survives a generic wrapper inside, and a generic functi
 
 for (const isBulk of [false, true]) {
   test(`wrapped ${isBulk ? "bulk handlers" : "handlers"} under one name are told apart`, async () => {
-    const [logger, stop, pay] = [memoryLogger(), new AbortController(), async () => "paid"];
-    const wrap = (handle: typeof pay): Handler => (isBulk ? bulk(withKnex(knex, handle)) : withKnex(knex, handle));
-    const results = Promise.allSettled([pay, pay, async () => "refunded"].map((it) => billing(wrap(it), { logger }).work(1, stop.signal)));
+    const [stop, pay] = [new AbortController(), async () => "paid"];
+    const wrap = (orm: Knex, handle: typeof pay): Handler => (isBulk ? bulk(withKnex(orm, handle)) : withKnex(orm, handle));
+    const handlers = [wrap(knex, pay), wrap(knex, pay), wrap(knex, async () => "refunded"), wrap(knex.withUserParams({ tenant: "b" }), pay)];
+    const results = Promise.allSettled(handlers.map((it) => billing(it).work(1, stop.signal)));
     stop.abort();
-    assert.deepEqual([(await results).map((it) => it.status), logger.lines], [["fulfilled", "fulfilled", "rejected"], []]);
+    assert.deepEqual((await results).map((it) => it.status), ["fulfilled", "fulfilled", "rejected", "rejected"]);
   });
 }
