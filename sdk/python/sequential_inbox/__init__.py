@@ -7,16 +7,18 @@ Each part imports only those above it:
 
 | part | job |
 |---|---|
+| _styles/ | threads and asyncio, behind one interface |
 | _inbox/ | the thin client: SQL calls, their transactions, and the drivers |
 | _processing/ | one transaction of the handler: for a message, a batch or a list |
 | _workers/ | stored messages |
 | _scheduler/ | which messages run side by side; it knows no broker |
-| _consumer.py | the public calls. _psycopg.py, django.py and sqlalchemy.py add the transaction. |
+| _consumer.py | the public calls. _psycopg.py, django.py and sqlalchemy.py add a Database each. |
 | _kafka/ | the loop behind kafka.py |
 
-The logic is written once, as coroutines, and _inbox/styles.py runs it with threads or with asyncio. A consumer derives from
-one class for each duty: Policy has the options, Transactions begins and commits, Inbox calls the SQL functions,
-HandlerRunner runs the handler, Processor takes one message from its start to its outcome, and Scheduler runs a call.
+The logic is written once, as coroutines, which a Style runs with threads or with asyncio. A consumer has only its options,
+which are its Policy, and its public methods. Behind those is one object for each duty, and Parts in _consumer.py connects
+them: Transactions begins and commits on a Database, Inbox calls the SQL functions, HandlerRunner runs the handler,
+Processor takes one message from its start to its outcome, and Scheduler runs a call.
 
 | term | meaning |
 |---|---|

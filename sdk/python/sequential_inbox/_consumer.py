@@ -1,47 +1,68 @@
-"""The consumers' public methods, for threads and for asyncio.
+"""The consumers' public methods, for threads and for asyncio, and the parts behind them.
 
-The module of each driver or ORM derives its consumers from Blocking or Async, and adds how to run a transaction.
+The module of each driver or ORM derives its consumers from Blocking or Async, and gives them a Database.
 """
 
 import inspect
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
+from typing import Any, ClassVar
 
+from ._inbox.calls import Inbox
 from ._inbox.message import Message, Outcome
-from ._inbox.styles import Event, Tasks, Threads, finish
-from ._processing.policy import MAX_MESSAGES, AnyHandler, check_count, unwrap_bulk
+from ._inbox.transaction import Database, Transactions
+from ._processing.policy import MAX_MESSAGES, AnyHandler, Policy, check_count, unwrap_bulk
+from ._processing.processor import Processor
 from ._scheduler.scheduler import Scheduler
+from ._styles.style import Event, Style
+from ._styles.tasks import Tasks
+from ._styles.threads import Threads, finish
 from ._workers.signals import stop_for_work
 from ._workers.workers import Process, Workers
 
 
-class AnyStyle[Handler: AnyHandler](Scheduler[Handler]):
-    """What Blocking and Async share."""
+class Parts:
+    """The objects that do one consumer's work. `policy` is the consumer itself, so they see each change of its options."""
 
-    def __post_init__(self) -> None:
-        super().__post_init__()
+    def __init__(self, policy: Policy[Any], database: Database, style: Style) -> None:
+        self.policy, self.style = policy, style
+        self.inbox = Inbox(policy, Transactions(policy, database, style))
+        self.processor = Processor(policy, self.inbox, database, style)
+        self.scheduler = Scheduler(self.processor)
         # Each running kafka.consume() adds a function that says whether its `identify` hangs.
-        self._stall_checks: set[Callable[[], bool]] = set()
+        self.stall_checks: set[Callable[[], bool]] = set()
 
     def is_alive(self) -> bool:
-        """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
-        return any(it.is_alive() for it in self._works.copy()) and not any(it() for it in self._stall_checks.copy())
+        return any(it.is_alive() for it in self.scheduler.works.copy()) and not any(it() for it in self.stall_checks.copy())
 
-    def _overrides(self, method: str) -> bool:
-        """Returns whether the application has replaced this public method, and must therefore see each call of it.
-
-        Otherwise our threads skip the method, because they can abandon a handler only without it on their stack.
-        """
-        return inspect.getattr_static(self, method) not in (vars(Blocking)[method], vars(Async)[method])
-
-    async def _work(self, process: Process, concurrency: int, given: Event | None) -> None:
+    async def work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
+        scheduler = self.scheduler
         with stop_for_work() if given is None else nullcontext(given) as stop:
-            self._works.add(work := Workers(self, process, concurrency, stop, self._workers_size, self._backpressure))
+            work = Workers(self.processor, process, concurrency, stop, scheduler.workers_size, scheduler.backpressure)
+            scheduler.works.add(work)
             try:
                 await work.run()
             finally:
-                self._works.remove(work)
+                scheduler.works.remove(work)
+
+
+class AnyStyle[Handler: AnyHandler](Policy[Handler], ABC):
+    """What Blocking and Async share."""
+
+    _style: ClassVar[Style]
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self._parts = Parts(self, self._database(), self._style)
+
+    @abstractmethod
+    def _database(self) -> Database: ...
+
+    def is_alive(self) -> bool:
+        """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
+        return self._parts.is_alive()
 
 
 class Blocking[Handler: AnyHandler](AnyStyle[Handler]):
@@ -54,25 +75,25 @@ class Blocking[Handler: AnyHandler](AnyStyle[Handler]):
 
     def process(self, message: Message) -> Outcome:
         """Acknowledge the message if this returns. If it raises, repeat it before the next message."""
-        return finish(self._process(message))
+        return finish(self._parts.scheduler.process(message))
 
     def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
         """Does process() for each, and returns the outcomes in the same order. If it raises, repeat all.
 
         Up to `concurrency` contexts run at once, and up to `batch_size` messages share a transaction.
         """
-        return finish(self._process_batch(messages))
+        return finish(self._parts.scheduler.process_batch(messages))
 
     def put(self, message: Message, *, within: object = None) -> None:
         """Stores the message for work(), without waiting for a handler. Acknowledge it as after process().
 
         With your connection or session as `within`, it runs one statement in your transaction, which you commit.
         """
-        finish(self._put(message, within))
+        finish(self._parts.scheduler.put(message, within))
 
     def poll(self, max_messages: int) -> list[Message]:
         """Leases due messages for process(), one of each context. More can be due, even if it returns fewer."""
-        return finish(self._poll(max_messages))
+        return finish(self._parts.processor.poll(max_messages))
 
     def work(self, concurrency: int = 4, stop: Event | None = None) -> None:
         """Processes stored messages until `stop` is set, by default at SIGTERM or Ctrl-C. Running handlers then finish.
@@ -84,7 +105,7 @@ class Blocking[Handler: AnyHandler](AnyStyle[Handler]):
         async def process(message: Message) -> Outcome:
             return self.process(message)
 
-        finish(self._work(process if self._overrides("process") else self._process, concurrency, stop))
+        finish(self._parts.work(process if overrides(self, "process") else self._parts.scheduler.process, concurrency, stop))
 
 
 class Async[Handler: AnyHandler](AnyStyle[Handler]):
@@ -92,25 +113,25 @@ class Async[Handler: AnyHandler](AnyStyle[Handler]):
 
     async def process(self, message: Message) -> Outcome:
         """Acknowledge the message if this returns. If it raises, repeat it before the next message."""
-        return await self._process(message)
+        return await self._parts.scheduler.process(message)
 
     async def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
         """Does process() for each, and returns the outcomes in the same order. If it raises, repeat all.
 
         Up to `concurrency` contexts run at once, and up to `batch_size` messages share a transaction.
         """
-        return await self._process_batch(messages)
+        return await self._parts.scheduler.process_batch(messages)
 
     async def put(self, message: Message, *, within: object = None) -> None:
         """Stores the message for work(), without waiting for a handler. Acknowledge it as after process().
 
         With your connection or session as `within`, it runs one statement in your transaction, which you commit.
         """
-        await self._put(message, within)
+        await self._parts.scheduler.put(message, within)
 
     async def poll(self, max_messages: int) -> list[Message]:
         """Leases due messages for process(), one of each context. More can be due, even if it returns fewer."""
-        return await self._poll(max_messages)
+        return await self._parts.processor.poll(max_messages)
 
     async def work(self, concurrency: int = 4, stop: Event | None = None) -> None:
         """Processes stored messages until it is cancelled or `stop` is set. Running handlers then finish.
@@ -118,4 +139,16 @@ class Async[Handler: AnyHandler](AnyStyle[Handler]):
         Without `stop`, it catches SIGTERM and Ctrl-C, so pass one in a server that handles them itself. The pool needs
         a connection for each of the `concurrency` tasks and one for polling, beside those of process() and put().
         """
-        await self._work(self.process, concurrency, stop)
+        await self._parts.work(self.process, concurrency, stop)
+
+
+def parts_of(consumer: AnyStyle[Any]) -> Parts:
+    return consumer._parts
+
+
+def overrides(consumer: AnyStyle[Any], method: str) -> bool:
+    """Returns whether the application has replaced this public method, and must therefore see each call of it.
+
+    Otherwise our threads skip the method, because they can abandon a handler only without it on their stack.
+    """
+    return inspect.getattr_static(consumer, method) not in (vars(Blocking)[method], vars(Async)[method])

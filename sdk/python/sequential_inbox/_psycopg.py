@@ -16,10 +16,10 @@ from ._inbox.deadline import Deadline
 from ._inbox.drivers.psycopg import Psycopg
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
-from ._inbox.styles import may_block
-from ._inbox.transaction import Transaction, rollback_after_failed_commit
+from ._inbox.transaction import Database, Transaction, rollback_after_failed_commit
 from ._inbox.values import wrong_type
 from ._processing.proxy import ConnectionProxy
+from ._styles.threads import may_block
 
 TEXT = types["text"].oid
 
@@ -44,40 +44,8 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         if isinstance(self.pool, AsyncConnectionPool):
             raise TypeError("an AsyncConnectionPool needs an AsyncConsumer")
 
-    def _pool_key(self) -> object:
-        return self.pool
-
-    def _pool_size(self) -> float:
-        return self.pool.max_size or math.inf  # a null pool can have no limit
-
-    @asynccontextmanager
-    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        block = None
-        with (
-            self.pool.connection() as db,
-            deadline.watch((driver := Psycopg(db)).cut),
-            driver.waiting_in_libpq() if may_block() and not self.test_pool else nullcontext(),  # a test shares it
-        ):
-            try:
-                await (transaction := PsycopgTransaction(driver, deadline)).prepare(self.test_pool)
-                async with rollback_after_failed_commit(driver, deadline):
-                    with driver.beginning_at(isolation), db.transaction() as block:
-                        async with transaction:
-                            yield transaction
-                    if transaction.is_uncommitted():
-                        db.commit()
-                transaction.confirm_end()
-            except BaseException as error:
-                if block is None and not self.test_pool:
-                    db.pgconn.finish()
-                    if should_drain(self.pool, error, deadline):
-                        self.pool.drain()
-                raise
-
-    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
-        if not isinstance(within, Connection):
-            raise wrong_type("within", "a Connection of psycopg", within)
-        within.execute(sql, values)
+    def _database(self) -> Database:
+        return Pool(self)
 
 
 @dataclass
@@ -89,19 +57,67 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         if isinstance(self.pool, ConnectionPool):
             raise TypeError("an AsyncConsumer needs an AsyncConnectionPool")
 
-    def _pool_key(self) -> object:
-        return self.pool
+    def _database(self) -> Database:
+        return AsyncPool(self)
 
-    def _pool_size(self) -> float:
-        return self.pool.max_size or math.inf  # a null pool can have no limit
+
+@dataclass
+class Pool(Database):
+    consumer: Consumer
+
+    def pool_key(self) -> object:
+        return self.consumer.pool
+
+    def pool_size(self) -> float:
+        return self.consumer.pool.max_size or math.inf  # a null pool can have no limit
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        block = None
-        async with self.pool.connection() as db:
+    async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        pool, is_test, block = self.consumer.pool, self.consumer.test_pool, None
+        with (
+            pool.connection() as db,
+            deadline.watch((driver := Psycopg(db)).cut),
+            driver.waiting_in_libpq() if may_block() and not is_test else nullcontext(),  # a test shares it
+        ):
+            try:
+                await (transaction := PsycopgTransaction(driver, deadline)).prepare(is_test)
+                async with rollback_after_failed_commit(driver, deadline):
+                    with driver.beginning_at(isolation), db.transaction() as block:
+                        async with transaction:
+                            yield transaction
+                    if transaction.is_uncommitted():
+                        db.commit()
+                transaction.confirm_end()
+            except BaseException as error:
+                if block is None and not is_test:
+                    db.pgconn.finish()
+                    if should_drain(pool, error, deadline):
+                        pool.drain()
+                raise
+
+    async def execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, Connection):
+            raise wrong_type("within", "a Connection of psycopg", within)
+        within.execute(sql, values)
+
+
+@dataclass
+class AsyncPool(Database):
+    consumer: AsyncConsumer
+
+    def pool_key(self) -> object:
+        return self.consumer.pool
+
+    def pool_size(self) -> float:
+        return self.consumer.pool.max_size or math.inf  # a null pool can have no limit
+
+    @asynccontextmanager
+    async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        pool, is_test, block = self.consumer.pool, self.consumer.test_pool, None
+        async with pool.connection() as db:
             try:
                 with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
-                    await (transaction := PsycopgTransaction(driver, deadline)).prepare(self.test_pool)
+                    await (transaction := PsycopgTransaction(driver, deadline)).prepare(is_test)
                     async with rollback_after_failed_commit(driver, deadline):
                         async with db.transaction() as block, transaction:
                             yield transaction
@@ -109,13 +125,13 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
                             await db.commit()
                     transaction.confirm_end()
             except BaseException as error:
-                if block is None and not self.test_pool:
+                if block is None and not is_test:
                     db.pgconn.finish()
-                    if should_drain(self.pool, error, deadline):
-                        await self.pool.drain()
+                    if should_drain(pool, error, deadline):
+                        await pool.drain()
                 raise
 
-    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+    async def execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, AsyncConnection):
             raise wrong_type("within", "an AsyncConnection of psycopg", within)
         await within.execute(sql, values)

@@ -22,9 +22,11 @@ from ._inbox.drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
 from ._inbox.errors import log_callback
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
-from ._inbox.styles import Event, Threads
-from ._inbox.transaction import ENDED, Transaction, rollback_after_failed_commit
+from ._inbox.transaction import ENDED, Database, Transaction, rollback_after_failed_commit
 from ._inbox.values import wrong_type
+from ._processing.policy import Policy
+from ._styles.style import Event
+from ._styles.threads import Threads
 
 __all__ = ["Consumer"]
 
@@ -71,7 +73,15 @@ class Consumer(Blocking[Callable[[Message], object]]):
             )
         super().work(concurrency, stop)
 
-    async def _execute_within(self, within: Any, sql: str, values: Mapping[str, Any]) -> None:
+    def _database(self) -> Database:
+        return _DefaultDatabase(self)
+
+
+@dataclass
+class _DefaultDatabase(Database):
+    policy: Policy[Any]
+
+    async def execute_within(self, within: Any, sql: str, values: Mapping[str, Any]) -> None:
         if not isinstance(within, BaseDatabaseWrapper | ConnectionProxy):
             raise wrong_type("within", "django.db.connection", within)
         if within.alias != DEFAULT_DB_ALIAS:
@@ -79,17 +89,17 @@ class Consumer(Blocking[Callable[[Message], object]]):
         with within.cursor() as cursor:
             cursor.execute(sql, values)
 
-    def _pool_key(self) -> object:
+    def pool_key(self) -> object:
         return connections
 
-    def _pool_size(self) -> float:
+    def pool_size(self) -> float:
         db = connections[DEFAULT_DB_ALIAS]
         if db.in_atomic_block:  # as in a TestCase, whose data no other connection can see
             return 1
         return pool.max_size if (pool := getattr(db, "pool", None)) else math.inf
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+    async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
         db, own = connections[DEFAULT_DB_ALIAS], None
         try:
             _connect(db)
@@ -97,14 +107,15 @@ class Consumer(Blocking[Callable[[Message], object]]):
                 raise RuntimeError("the consumer needs Django's autocommit mode, or atomic() would commit nothing")
             with _as_a_request(), deadline.watch(lambda cancels: _driver(db).cut(cancels)), ExitStack() as atomic:
                 # Without durable, an outer transaction would turn this into a savepoint that commits nothing.
-                atomic.enter_context(transaction.atomic(durable=not self.test_pool))
+                atomic.enter_context(transaction.atomic(durable=not self.policy.test_pool))
                 own = _DjangoTransaction(db, atomic, deadline, is_outermost)
                 if is_outermost:  # otherwise, this is a savepoint in the transaction of a test
                     db.on_commit(own.confirm_end)
                     db.on_commit(deadline.lift)  # the handler's callbacks may take long
                     await own.driver.begin(isolation)
-                elif isolation and isolation == self.isolation:
-                    _warn_once(f"{self.name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
+                elif isolation and isolation == self.policy.isolation:
+                    name = self.policy.name
+                    _warn_once(f"{name}: in a TestCase, the handler has the test's isolation level, and not {isolation}")
                 yield own
                 async with rollback_after_failed_commit(own.driver, deadline):
                     atomic.close()

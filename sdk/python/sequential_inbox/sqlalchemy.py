@@ -16,7 +16,7 @@ from ._inbox.deadline import Deadline
 from ._inbox.drivers.asyncpg import check_asyncpg
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
-from ._inbox.transaction import Transaction
+from ._inbox.transaction import Database, Transaction
 from ._inbox.values import wrong_type
 from ._processing.sessions import NewSession, begin, check_private_members, limit_logins, to_statement
 
@@ -41,23 +41,8 @@ class Consumer[Source: Engine | sessionmaker[Any] = Engine](
         check_private_members(engine.driver)
         limit_logins(engine)
 
-    def _pool_key(self) -> object:
-        return _engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].pool
-
-    def _pool_size(self) -> float:
-        return _size_of(self._pool_key())
-
-    @asynccontextmanager
-    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
-        with engine.connect() as connection:
-            async with begin(new_session, connection, deadline, isolation, self) as transaction:
-                yield transaction
-
-    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
-        if not isinstance(within, Session | scoped_session | Connection):
-            raise wrong_type("within", "a Session or a Connection of SQLAlchemy", within)
-        within.execute(to_statement(sql, *values), values)
+    def _database(self) -> Database:
+        return _Engine(self)
 
 
 @dataclass
@@ -73,19 +58,53 @@ class AsyncConsumer[Source: AsyncEngine | async_sessionmaker[Any] = AsyncEngine]
         if engine.driver == "asyncpg":
             check_asyncpg()
 
-    def _pool_key(self) -> object:
-        return _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].pool
+    def _database(self) -> Database:
+        return _AsyncEngine(self)
 
-    def _pool_size(self) -> float:
-        return _size_of(self._pool_key())
+
+@dataclass
+class _Engine(Database):
+    consumer: Consumer[Any]
+
+    def pool_key(self) -> object:
+        return _engine_and_sessions(self.consumer.engine, Engine, sessionmaker, Session)[0].pool
+
+    def pool_size(self) -> float:
+        return _size_of(self.pool_key())
 
     @asynccontextmanager
-    async def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        engine, new_session = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
-        async with engine.connect() as it, begin(new_session, it.sync_connection, deadline, isolation, self) as transaction:
+    async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        engine, new_session = _engine_and_sessions(self.consumer.engine, Engine, sessionmaker, Session)
+        with engine.connect() as connection:
+            async with begin(new_session, connection, deadline, isolation, self.consumer) as transaction:
+                yield transaction
+
+    async def execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+        if not isinstance(within, Session | scoped_session | Connection):
+            raise wrong_type("within", "a Session or a Connection of SQLAlchemy", within)
+        within.execute(to_statement(sql, *values), values)
+
+
+@dataclass
+class _AsyncEngine(Database):
+    consumer: AsyncConsumer[Any]
+
+    def pool_key(self) -> object:
+        return _engine_and_sessions(self.consumer.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].pool
+
+    def pool_size(self) -> float:
+        return _size_of(self.pool_key())
+
+    @asynccontextmanager
+    async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
+        engine, new_session = _engine_and_sessions(self.consumer.engine, AsyncEngine, async_sessionmaker, AsyncSession)
+        async with (
+            engine.connect() as it,
+            begin(new_session, it.sync_connection, deadline, isolation, self.consumer) as transaction,
+        ):
             yield transaction
 
-    async def _execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
+    async def execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
         if not isinstance(within, AsyncSession | async_scoped_session | AsyncConnection):
             raise wrong_type("within", "an AsyncSession or an AsyncConnection of SQLAlchemy", within)
         await within.execute(to_statement(sql, *values), values)

@@ -20,7 +20,7 @@ from psycopg2.extensions import parse_dsn
 from sequential_inbox import Message, bulk
 from sequential_inbox import django as django_inbox
 from sequential_inbox import sqlalchemy as sqlalchemy_inbox
-from sequential_inbox._inbox.styles import finish
+from sequential_inbox._styles.threads import finish
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session

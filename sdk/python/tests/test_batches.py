@@ -69,7 +69,7 @@ def test_a_failure_in_a_polled_run_leaves_no_lease() -> None:
             raise ValueError
 
     consumer = Consumer(pool, "billing", handle, batch_size=8)
-    consumer._workers_size.set(8)
+    consumer._parts.scheduler.workers_size.set(8)
     for it in "abcdefgh":
         consumer.put(Message(it, "hot"))
     consumer.work(1, stop)

@@ -70,7 +70,7 @@ def test_each_spelling_of_a_context_or_an_id_is_one_group() -> None:
     consumer = Consumer(create_engine("postgresql+psycopg://"), "plain", book)
     values: list[Any] = [7, "7", b"7", "\0", b"\0", r"\x00"]
     for given in [Message(it) for it in values], [Message(None, it) for it in values]:
-        assert groups([consumer._prepare(it) for it in given]) == [[0, 1, 2], [3, 4, 5]]
+        assert groups([consumer._parts.processor.prepare(it) for it in given]) == [[0, 1, 2], [3, 4, 5]]
 
 
 def test_a_share_of_several_contexts_keeps_the_order_of_the_caller() -> None:
@@ -94,7 +94,7 @@ def test_an_error_does_not_hide_an_exit(name: str, calls: list[ConcurrentCall]) 
     begun: list[object] = []
     with started(name, 3) as stack:
         consumer = stack.consumer("plain", stack.book, concurrency=2)
-        with patch.object(consumer, "_deliver", deliver), raises(SystemExit):
+        with patch.object(consumer._parts.processor, "deliver", deliver), raises(SystemExit):
             stack.run(consumer.process_batch(messages("ab")))
 
 
@@ -162,7 +162,7 @@ def test_threads_are_reused_and_end_with_their_caller() -> None:
     ({}, 15), ({"pool_size": 0}, math.inf), ({"poolclass": NullPool}, math.inf), ({"poolclass": StaticPool}, 1),
 ])
 def test_the_size_of_each_pool_of_sqlalchemy(options: dict[str, Any], size: float) -> None:
-    assert Consumer(create_engine("postgresql+psycopg://", **options), "plain", book)._pool_size() == size
+    assert Consumer(create_engine("postgresql+psycopg://", **options), "plain", book)._parts.processor.pool_size() == size
 
 
 def test_short_contexts_share_a_batch() -> None:
@@ -182,6 +182,6 @@ def test_batches_that_fail_together_shrink_the_size_once() -> None:
     begun: set[str | None] = set()
     with started("pool", 3) as stack:
         consumer = stack.consumer("billing", handle, concurrency=2, batch_size=50)
-        consumer._reader_size.set(10)
+        consumer._parts.scheduler.reader_size.set(10)
         assert consumer.process_batch(in_contexts("a1 a2 a3 a4 b1 b2 b3 b4")) == ["processed"] * 8
-    assert consumer._reader_size.value == approx(7)
+    assert consumer._parts.scheduler.reader_size.value == approx(7)

@@ -11,9 +11,10 @@ import psycopg2
 from django.db import transaction
 from pytest import mark, raises
 from sequential_inbox import Message
+from sequential_inbox._inbox.calls import Inbox
 from sequential_inbox._inbox.drivers.psycopg2 import Psycopg2
 from sequential_inbox._inbox.patience import commits_of
-from sequential_inbox._inbox.styles import finish
+from sequential_inbox._styles.threads import finish
 from sqlalchemy import event
 
 from stacks import NAMES, started
@@ -75,11 +76,11 @@ def test_a_commit_that_waits_in_vain_for_the_trial_uses_no_attempt(name: str) ->
 
     async def postpone(*arguments: Any) -> Any:
         commits.trial.release()
-        return await type(consumer)._postpone(consumer, *arguments)
+        return await Inbox.postpone(consumer._parts.inbox, *arguments)
 
     with started(name) as stack, patch("sequential_inbox._inbox.patience.TRIAL_WAIT_SECONDS", 0):
-        consumer, commits = stack.consumer("plain", handle), commits_of(stack.consumer("other", handle)._pool_key())
-        with patch.object(consumer, "_postpone", postpone):
+        consumer, commits = stack.consumer("plain", handle), commits_of(stack.consumer("other", handle)._database().pool_key())
+        with patch.object(consumer._parts.inbox, "postpone", postpone):
             assert (stack.run(consumer.process(Message("m"))), ledger()) == ("postponed", [])
 
 
@@ -88,7 +89,7 @@ def test_a_callback_after_the_trial_can_call_the_inbox() -> None:
         transaction.on_commit(lambda: consumer.put(Message("next")))
 
     with started("django") as stack:
-        commits = commits_of((consumer := stack.consumer("plain", handle))._pool_key())
+        commits = commits_of((consumer := stack.consumer("plain", handle))._database().pool_key())
         commits.misses = 1
         assert (consumer.process(Message("m")), stored(), commits.misses) == ("processed", ["next"], 0)
 

@@ -99,7 +99,7 @@ def test_workers_give_their_connections_back_to_the_pool() -> None:
             stop.clear()
             consumer.put(Message(id))
             consumer.work(1, stop)
-        assert (ledger(), consumer._pool_size()) == (["a", "b"], 1)
+        assert (ledger(), consumer._parts.processor.pool_size()) == (["a", "b"], 1)
     finally:
         connection.close_pool()  # type: ignore[attr-defined]
         del options["pool"]

@@ -21,9 +21,9 @@ import confluent_kafka
 import psycopg2
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone, bulk
-from sequential_inbox._inbox.styles import finish
 from sequential_inbox._kafka.identify import identified
 from sequential_inbox._kafka.reader import poll_size
+from sequential_inbox._styles.threads import finish
 from sequential_inbox.kafka import consume
 
 from stacks import NAMES, settled, started

@@ -9,7 +9,7 @@ from pathlib import Path
 import sequential_inbox
 
 ORDER = [
-    "_inbox", "_processing", "_workers", "_scheduler", "_consumer", "_psycopg", "django", "sqlalchemy",
+    "_styles", "_inbox", "_processing", "_workers", "_scheduler", "_consumer", "_psycopg", "django", "sqlalchemy",
     "_kafka", "kafka", "cloudevents", "__init__",
 ]
 

@@ -29,7 +29,7 @@ def working(consumer: Consumer) -> Iterator[threading.Event]:
     with ThreadPoolExecutor(1) as thread:
         work = thread.submit(consumer.work, 1, stop)
         try:
-            until(lambda: work.done() or any(it.has_name for it in consumer._works.copy()))
+            until(lambda: work.done() or any(it.has_name for it in consumer._parts.scheduler.works.copy()))
             yield stop
         finally:
             stop.set()

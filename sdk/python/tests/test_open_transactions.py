@@ -7,6 +7,7 @@ from unittest.mock import patch
 from django.db import transaction
 from pytest import mark, raises
 from sequential_inbox import Message
+from sequential_inbox._inbox.calls import Inbox
 from sqlalchemy import event
 
 from stacks import NAMES, SQLALCHEMY, Stack, settled, started
@@ -117,9 +118,9 @@ def test_a_handler_that_stays_in_an_atomic_block_has_failed(fails: bool) -> None
 @mark.parametrize("name", ["django", *POOLS])
 def test_a_connection_that_is_closed_just_before_the_commit_is_a_failure(name: str) -> None:
     async def done(own: Any) -> None:
-        await type(consumer)._done(consumer, own)
+        await Inbox.done(consumer._parts.inbox, own)
         await settled(own.db.close())
 
-    with started(name) as stack, patch.object(consumer := stack.consumer("plain", stack.book), "_done", done):
+    with started(name) as stack, patch.object((consumer := stack.consumer("plain", stack.book))._parts.inbox, "done", done):
         assert (stack.run(consumer.process(Message("m"))), stored()) == ("retry", ["m"])
         check_commits(stack)

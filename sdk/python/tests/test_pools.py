@@ -10,9 +10,9 @@ from unittest.mock import patch
 
 from pytest import mark, raises
 from sequential_inbox import Message
-from sequential_inbox._inbox.styles import Threads, finish
 from sequential_inbox._processing.permits import Caller, NoPermit, Permit, Semaphore
 from sequential_inbox._processing.policy import Policy
+from sequential_inbox._styles.threads import Threads, finish
 
 from stacks import NAMES, settled, started
 from support import NEVER, PATIENCE, ledger, messages, stored, until, value
@@ -89,7 +89,7 @@ def test_a_small_pool_keeps_the_connections_of_the_workers(name: str, contexts: 
     async def handle(db: Any, message: Message) -> None:
         begun.add(message.id)
         if message.position == 1:
-            await stack.until(lambda: has_asked.is_set() or len(loop._semaphore().queue) > len(contexts))
+            await stack.until(lambda: has_asked.is_set() or len(loop._parts.processor.semaphore().queue) > len(contexts))
             has_asked.set()
         else:
             await stack.until(has_worked.is_set)
@@ -184,7 +184,7 @@ def test_idle_workers_leave_the_tasks_all_connections_but_one() -> None:
             assert consumer.process_batch(messages("abcdef")) == ["processed"] * 6
         finally:
             stop.set()
-    assert len(threads) == 3 and not consumer._semaphore().queue
+    assert len(threads) == 3 and not consumer._parts.processor.semaphore().queue
 
 
 @mark.parametrize("name", ["pool", "async_pool"])
@@ -200,7 +200,7 @@ def test_a_consumer_without_concurrency_leaves_the_spare_connection_too(name: st
         busy[0].release()
 
     with started(name, 3) as stack:
-        semaphore = stack.consumer("other", stack.book, concurrency=16)._semaphore()
+        semaphore = stack.consumer("other", stack.book, concurrency=16)._parts.processor.semaphore()
         busy = [Permit(semaphore, STRANGER), Permit(semaphore, STRANGER)]
         stack.run_together(receive(), release())
     assert (ledger(), list(semaphore.queue)) == (["a"], busy[1:])
@@ -241,7 +241,7 @@ def test_a_call_in_a_handler_waits_for_no_second_permit(name: str) -> None:
 def test_a_stop_or_a_cancellation_ends_the_wait_for_a_permit() -> None:
     async def run() -> None:
         consumer, stop = stack.consumer("plain", stack.book, concurrency=2), asyncio.Event()
-        semaphore = consumer._semaphore()
+        semaphore = consumer._parts.processor.semaphore()
         busy = [Permit(semaphore, STRANGER), Permit(semaphore, STRANGER)]
         await consumer.put(Message("stored"))
         work = asyncio.create_task(consumer.work(4, stop))
@@ -263,11 +263,11 @@ def test_a_call_ends_although_one_of_its_tasks_has_got_no_permit() -> None:
 
     async def handle(db: Any, message: Message) -> None:
         if message.id == "a":
-            Permit(consumer._semaphore(), STRANGER)
+            Permit(consumer._parts.processor.semaphore(), STRANGER)
 
     with started("async_pool", 3) as stack:
         consumer = stack.consumer("plain", handle, concurrency=2)
-        Permit(consumer._semaphore(), STRANGER)
+        Permit(consumer._parts.processor.semaphore(), STRANGER)
         assert stack.run(asyncio.wait_for(consumer.process_batch(messages("ab")), PATIENCE)) == ["processed"] * 2
 
 
@@ -277,7 +277,7 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
     """The application holds two of three connections. One task keeps the third, until the other task has given up."""
 
     async def handle(db: Any, given: object) -> None:
-        await stack.until(lambda: len(consumer._semaphore().queue) == 1 and begin.call_count > 1)
+        await stack.until(lambda: len(consumer._parts.processor.semaphore().queue) == 1 and begin.call_count > 1)
 
     async def run() -> Any:
         async with stack.transaction() as first, stack.transaction() as second:
@@ -285,7 +285,7 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
                 await stack.execute(it, "SELECT 1")
             async with stack.transaction() as third:
                 await stack.execute(third, "SELECT 1")
-                setattr(consumer._pool_key(), "timeout" if "pool" in name else "_timeout", 0.1)
+                setattr(consumer._database().pool_key(), "timeout" if "pool" in name else "_timeout", 0.1)
                 with raises(Exception, match="after 0.10 sec|timeout 0.10"):
                     await settled(consumer.process_batch(messages("abcdefgh")))
             begin.reset_mock()
@@ -297,7 +297,7 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
         with (
             patch("sequential_inbox._scheduler.concurrency.BULK_MESSAGES_PER_TASK", 4),
             patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
-            patch.object(consumer, "_begin", wraps=consumer._begin) as begin,
+            patch.object(database := consumer._parts.inbox.transactions.database, "begin", wraps=database.begin) as begin,
         ):
             assert stack.run(run()) == ["processed"] * 8
     assert begin.call_count == 1 + 8 // consumer.batch_size

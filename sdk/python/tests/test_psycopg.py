@@ -78,7 +78,7 @@ def test_one_busy_context_needs_a_poll_for_four_messages() -> None:
     for id in "abcdefghijkl":
         consumer.put(Message(id, "busy"))
     pause = patch.multiple("sequential_inbox._workers.workers", FIRST_PAUSE_SECONDS=PATIENCE, SHARE_SECONDS=PATIENCE)
-    with pause, patch.object(consumer, "_poll", wraps=consumer._poll) as poll:
+    with pause, patch.object(consumer._parts.processor, "poll", wraps=consumer._parts.processor.poll) as poll:
         consumer.work(4, stop)
     assert (ledger(), poll.call_count) == (list("abcdefghijkl"), 3)
 

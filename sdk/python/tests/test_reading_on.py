@@ -15,6 +15,7 @@ import psycopg2
 from opentelemetry import trace
 from pytest import LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
+from sequential_inbox._processing.processor import Processor
 from sequential_inbox.kafka import consume
 from sqlalchemy import event
 
@@ -133,7 +134,8 @@ def test_some_consumers_still_get_whole_polls(reason: str, topic: Topic) -> None
             base = stack.consumer_class
             stack.consumer_class = type("Tenant", (base,), {"process_batch": lambda *it: base.process_batch(*it)})
         consumer = stack.consumer("billing", stack.book, concurrency=2, **options)
-        with patch.object(consumer, "_process_batch", wraps=consumer._process_batch) as process_batch:
+        scheduler = consumer._parts.scheduler
+        with patch.object(scheduler, "process_batch", wraps=scheduler.process_batch) as process_batch:
             topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 2))
     assert [it.id for call in process_batch.call_args_list for it in call.args[0]] == ["a1", "b1"]
 
@@ -240,13 +242,13 @@ def test_an_error_of_one_message_holds_back_only_its_key(name: str, topic: Topic
     async def deliver(job: Any) -> Any:
         if job.message.id == "a1" and "b2" not in ledger():
             raise error
-        return await type(consumer)._deliver(consumer, job)
+        return await Processor.deliver(consumer._parts.processor, job)
 
     error = RuntimeError("secret")
     topic.send_ids("a1 a2 b1 b2")
     with started(name, size=4) as stack:
         consumer = stack.consumer("billing", stack.book, concurrency=2)
-        with patch.object(consumer, "_deliver", deliver):
+        with patch.object(consumer._parts.processor, "deliver", deliver):
             topic.consume_while(stack, consumer, lambda: stack.until(lambda: len(ledger()) == 4))
     assert (ledger(), topic.committed()) == (["b1", "b2", "a1", "a2"], 4)
     assert "the records will be repeated after RuntimeError" in caplog.text and "secret" not in caplog.text

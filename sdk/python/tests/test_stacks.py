@@ -17,6 +17,7 @@ from weakref import WeakSet
 import psycopg2
 from pytest import FixtureRequest, LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone
+from sequential_inbox._inbox.transaction import query_in_time
 
 from stacks import NAMES, Stack, settled, started
 from support import (
@@ -237,7 +238,7 @@ def test_a_header_can_have_a_character_that_the_client_encoding_lacks(name: str)
 
 def test_a_poll_gets_each_payload_once(stack: Stack) -> None:
     async def query(*arguments: Any) -> Any:
-        rows.extend(await type(consumer)._query(consumer, *arguments))
+        rows.extend(await query_in_time(*arguments))
         return rows
 
     rows: list[Any] = []
@@ -245,7 +246,7 @@ def test_a_poll_gets_each_payload_once(stack: Stack) -> None:
     payloads = {"text": "€ \\x41".encode(), "empty": b"", "bytes": b"\xff", "nul": b"\0", "tombstone": None}
     for id, payload in payloads.items():
         stack.run(consumer.put(Message(id, payload=payload, message_key=b"key")))
-    with patch.object(consumer, "_query", query):
+    with patch("sequential_inbox._inbox.calls.query_in_time", query):
         due = stack.run(consumer.poll(9))
     assert {it.id: it.payload for it in due} == payloads
     assert {it.id: it.payload_text for it in due if it.payload_text is not None} == {"text": "€ \\x41", "empty": ""}

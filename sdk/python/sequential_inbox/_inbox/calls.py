@@ -2,7 +2,6 @@
 
 import json
 import time
-from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import lru_cache
@@ -22,7 +21,8 @@ from .errors import (
 from .isolation import Isolation
 from .message import Message, Outcome, Permanent
 from .patience import Patience
-from .transaction import Arguments, Transaction, Transactions
+from .settings import Settings
+from .transaction import Arguments, Transaction, Transactions, query_in_time
 from .values import as_text
 
 MAX_REPEATS = 20
@@ -57,80 +57,82 @@ LIMITED_WAIT = """, set_config('lock_timeout', usual, true) FROM (SELECT current
     CASE WHEN CAST(current_setting('lock_timeout') AS interval) NOT BETWEEN '1ms' AND '{0:.0f}s'
     THEN set_config('lock_timeout', '{0:.0f}s', true) END) AS settings"""
 LONGEST_LOCK_SECONDS = 2**31 // 1000
+# Identifies a database. The pool cannot, because two pools can lead to one database. Nor can its name alone, because two
+# servers can have a database of the same name.
+DATABASE = "SELECT current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
 
 
-class Inbox(Transactions):
-    schema: str
-    max_attempts: int
-    backoff: timedelta
-
-    def __post_init__(self) -> None:
+class Inbox:
+    def __init__(self, settings: Settings, transactions: Transactions) -> None:
+        self.settings, self.transactions = settings, transactions
         self._poll_patience, self._call_patience = Patience(), Patience()
 
-    @abstractmethod
-    async def _execute_within(self, within: object, sql: str, values: Arguments) -> None:
-        """Runs a statement on the caller's connection or session, after checking its type."""
-
-    async def _take(self, transaction: Transaction, arguments: Arguments) -> bool:
+    async def take(self, transaction: Transaction, arguments: Arguments) -> bool:
         return bool((await self._call(transaction, "inbox_take", arguments))[0])
 
-    async def _take_batch(self, transaction: Transaction, arrays: Arguments) -> tuple[list[bool], str]:
+    async def take_batch(self, transaction: Transaction, arrays: Arguments) -> tuple[list[bool], str]:
         """Returns which messages may run, and the lock_timeout that the batch's own has replaced."""
         # In a test's transaction, the settings would outlast the batch, and the idle timeout could end the test's session.
         settings = BATCH_LIMITS if transaction.is_outermost else "current_setting('lock_timeout')"
         taken, lock_timeout, *_ = await self._call(transaction, "inbox_take_batch", arrays, settings)
         return taken, lock_timeout
 
-    async def _take_list(self, transaction: Transaction, arrays: Arguments) -> list[bool]:
+    async def take_list(self, transaction: Transaction, arrays: Arguments) -> list[bool]:
         return list((await self._call(transaction, "inbox_take_batch", arrays))[0])
 
-    async def _done(self, transaction: Transaction, lock_timeout: str = "") -> None:
+    async def done(self, transaction: Transaction, lock_timeout: str = "") -> None:
         """Tells the inbox that the handlers have succeeded.
 
         A batch passes the session's own lock_timeout, to restore it for the COMMIT, which runs the handlers' deferred
         triggers.
         """
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
-        await self._query(transaction, f"SELECT {setting}{function_call(self.schema, 'inbox_done')}", None)
+        await query_in_time(transaction, f"SELECT {setting}{function_call(self.settings.schema, 'inbox_done')}", None)
 
-    async def _put_within(self, within: object, arguments: Arguments) -> None:
-        arguments = {"consumer": self.name, **arguments}
-        await self._execute_within(within, f"SELECT {self._function('inbox_put', arguments)}", arguments)
+    async def put_within(self, within: object, arguments: Arguments) -> None:
+        arguments = {"consumer": self.settings.name, **arguments}
+        sql = f"SELECT {self._function('inbox_put', arguments)}"
+        await self.transactions.database.execute_within(within, sql, arguments)
 
-    async def _put_alone(self, arguments: Arguments) -> bool:
+    async def put_alone(self, arguments: Arguments) -> bool:
         return bool(await self._insist("inbox_put", arguments))
 
-    async def _count_twice(self, name: str, ids: list[str]) -> list[bool]:
+    async def count_twice(self, name: str, ids: list[str]) -> list[bool]:
         """Counts each id, and returns whether it had been counted twice before. The counts are claims, so they expire."""
-        claim = f"{quoted(self.schema)}.inbox_claim(%(name)s, it.id || ' ' || "
+        claim = f"{quoted(self.settings.schema)}.inbox_claim(%(name)s, it.id || ' ' || "
         sql = f"""SELECT CASE WHEN {claim}'1') THEN false ELSE NOT {claim}'2') END
             FROM unnest(CAST(%(ids)s AS text[])) AS it (id) WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"""
-        async with self._transaction(self._deadline(), RECORDING, is_local=True) as transaction:
-            rows = await self._query(transaction, sql, {"name": name, "ids": ids})
+        async with self.transactions.run(self.transactions.deadline(), RECORDING, is_local=True) as transaction:
+            rows = await query_in_time(transaction, sql, {"name": name, "ids": ids})
         return [it for [it] in rows]
 
-    async def _lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
+    async def identify_database(self) -> str:
+        async with self.transactions.run(self.transactions.deadline(), is_local=True) as transaction:
+            return str((await query_in_time(transaction, DATABASE, {}))[0][0])
+
+    async def lease(self, max_messages: int, max_per_context: int, accept: Callable[[], None] | None) -> list[Message]:
         """Polls for due messages. `accept` runs before their leases are committed, and can raise to roll them back."""
-        policy = {"lease": self.lease, "max_attempts": self.max_attempts, "backoff": self.backoff}
-        arguments = {"consumer": self.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
+        settings = self.settings
+        policy = {"lease": settings.lease, "max_attempts": settings.max_attempts, "backoff": settings.backoff}
+        arguments = {"consumer": settings.name, "max_messages": max_messages, "max_per_context": max_per_context, **policy}
         # The subquery runs first, whatever the poll returns.
         sql = f"SELECT {POLLED} FROM {self._function('inbox_poll', arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
-        async with self._transaction(self._deadline(), is_local=True) as transaction:
-            rows = await self._query(transaction, sql, arguments, self._poll_patience)
+        async with self.transactions.run(self.transactions.deadline(), is_local=True) as transaction:
+            rows = await query_in_time(transaction, sql, arguments, self._poll_patience)
             if rows and accept:
                 accept()
         return [to_message(*it) for it in rows]
 
-    async def _give_back(self, arguments: Arguments) -> bool:
+    async def give_back(self, arguments: Arguments) -> bool:
         """Ends the lease of a polled message that has not run. Returns false if the inbox has ignored the call."""
         return bool(await self._insist("inbox_postpone", {**arguments, "delay": timedelta(0)}, GIVE_BACK) != "ignored")
 
-    async def _record_failure(self, arguments: Arguments, error: BaseException) -> Outcome:
+    async def record_failure(self, arguments: Arguments, error: BaseException) -> Outcome:
         is_permanent = isinstance(decision(error), Permanent)
         arguments = {
             **arguments,
-            "max_attempts": 1 if is_permanent else self.max_attempts,
-            "backoff": self.backoff,
+            "max_attempts": 1 if is_permanent else self.settings.max_attempts,
+            "backoff": self.settings.backoff,
             # The inbox would retry a conflict's SQLSTATE, even at the last attempt.
             "sqlstate": None if is_permanent else sqlstate(error),
         }
@@ -143,11 +145,11 @@ class Inbox(Transactions):
             result = await self._commit("inbox_record_failure", {**arguments, "error": as_ascii(text)})
         return to_outcome(result, "retry")
 
-    async def _postpone(self, arguments: Arguments, delay: timedelta) -> Outcome:
+    async def postpone(self, arguments: Arguments, delay: timedelta) -> Outcome:
         return to_outcome(await self._commit("inbox_postpone", {**arguments, "delay": delay}), "postponed")
 
     async def _commit(self, function: str, arguments: Arguments) -> Any:
-        async with self._transaction(self._deadline(), RECORDING) as transaction:
+        async with self.transactions.run(self.transactions.deadline(), RECORDING) as transaction:
             return (await self._call(transaction, function, arguments))[0]
 
     async def _insist(self, function: str, arguments: Arguments, settings: str = "") -> Any:
@@ -155,9 +157,9 @@ class Inbox(Transactions):
         repeats, refusals, end = 0, 0, time.monotonic() + REPEAT_SECONDS
         is_give_back = settings == GIVE_BACK
         while True:
-            deadline = self._deadline()
+            deadline = self.transactions.deadline()
             try:
-                async with self._transaction(deadline, RECORDING if is_give_back else None, is_give_back) as transaction:
+                async with self.transactions.run(deadline, RECORDING if is_give_back else None, is_give_back) as transaction:
                     return (await self._call(transaction, function, arguments, settings))[0]
             except ForeignTransaction:
                 raise
@@ -170,17 +172,18 @@ class Inbox(Transactions):
 
     async def _call(self, transaction: Transaction, function: str, arguments: Arguments, settings: str = "") -> Sequence[Any]:
         """Returns the result, followed by the values of `settings`, a select list that is evaluated before the call."""
-        arguments = {"consumer": self.name, **arguments}
+        arguments = {"consumer": self.settings.name, **arguments}
         source = f", * FROM (SELECT {settings}) AS settings" if settings else ""
         if not settings and not transaction.driver.can_cancel:  # all settings have a short lock_timeout
-            source = LIMITED_WAIT.format(min(self._call_patience.seconds(self.lease) + 2, LONGEST_LOCK_SECONDS))
+            source = LIMITED_WAIT.format(min(self._call_patience.seconds(self.settings.lease) + 2, LONGEST_LOCK_SECONDS))
         patience = None if LOCAL_COMMIT in settings else self._call_patience
-        return (await self._query(transaction, f"SELECT {self._function(function, arguments)}{source}", arguments, patience))[0]
+        sql = f"SELECT {self._function(function, arguments)}{source}"
+        return (await query_in_time(transaction, sql, arguments, patience))[0]
 
     def _function(self, function: str, arguments: Arguments) -> str:
         """Leaves out each NULL that is the default, because a parameter costs the driver more than its bytes."""
         names = [name for name, it in arguments.items() if it is not None or name in ("id", "payload")]
-        return function_call(self.schema, function, *names)
+        return function_call(self.settings.schema, function, *names)
 
 
 @lru_cache(maxsize=1024)

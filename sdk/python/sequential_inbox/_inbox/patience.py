@@ -8,8 +8,8 @@ import threading
 from datetime import timedelta
 from weakref import WeakKeyDictionary
 
+from .._styles.style import Style
 from .errors import CommitWaits
-from .styles import Style
 
 MARGIN_SECONDS = 10
 # A longer wait could outlast a lease or the idle_in_transaction_session_timeout, which uses an attempt.

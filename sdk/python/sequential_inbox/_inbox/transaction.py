@@ -4,16 +4,17 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from contextvars import ContextVar
-from datetime import timedelta
-from typing import Any, ClassVar
+from typing import Any
 
+from .._styles.style import Style
+from .._styles.tasks import Tasks
 from .deadline import Deadline
 from .drivers.base import Driver
 from .errors import NO_CONNECTION, READ_ONLY, ForeignTransaction, add_reason, has_outdated_library, is_lost, sqlstate
 from .isolation import Isolation
 from .message import Message
 from .patience import Patience, commits_of
-from .styles import Style, Tasks
+from .settings import Settings
 
 type Arguments = Mapping[str, object]
 
@@ -100,19 +101,23 @@ async def rollback_after_failed_commit(driver: Driver, deadline: Deadline) -> As
         raise
 
 
-class Transactions(ABC):
-    """A base of the consumers, which have these options."""
-
-    name: str
-    lease: timedelta
-    _style: ClassVar[Style]
+class Database(ABC):
+    """The application's pool or engine."""
 
     @abstractmethod
-    def _pool_key(self) -> object:
+    def pool_key(self) -> object:
         """Returns the same object for all consumers that share their connections."""
 
     @abstractmethod
-    def _begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
+    def pool_size(self) -> float:
+        """Returns how many connections the caller's threads or tasks can have at once, which may be infinite."""
+
+    @abstractmethod
+    async def execute_within(self, within: object, sql: str, values: Arguments) -> None:
+        """Runs a statement on the caller's connection or session, after checking its type."""
+
+    @abstractmethod
+    def begin(self, deadline: Deadline, isolation: Isolation | None) -> AbstractAsyncContextManager[Transaction]:
         """Begins a new transaction, which the end of the block commits, or rolls back after an error.
 
         An implementation must have the deadline watch the connection, commit within rollback_after_failed_commit(), and
@@ -120,11 +125,18 @@ class Transactions(ABC):
         transaction, it makes a savepoint instead.
         """
 
-    def _deadline(self) -> Deadline:
-        return Deadline(self.name, isinstance(self._style, Tasks), self.lease)
+
+class Transactions:
+    """Runs one consumer's transactions."""
+
+    def __init__(self, settings: Settings, database: Database, style: Style) -> None:
+        self.settings, self.database, self.style = settings, database, style
+
+    def deadline(self) -> Deadline:
+        return Deadline(self.settings.name, isinstance(self.style, Tasks), self.settings.lease)
 
     @asynccontextmanager
-    async def _transaction(
+    async def run(
         self, deadline: Deadline, isolation: Isolation | None = None, is_local: bool = False
     ) -> AsyncIterator[Transaction]:
         """Runs the block in a transaction. `is_local` says that its COMMIT does not wait for a standby.
@@ -133,18 +145,18 @@ class Transactions(ABC):
         It raises the block's error even if the rollback fails too, or if the driver swallows that error, as psycopg does
         with its Rollback.
         """
-        failure, commits = None, None if is_local else commits_of(self._pool_key())
+        failure, commits = None, None if is_local else commits_of(self.database.pool_key())
         if commits:  # while another COMMIT hangs, a handler would run in vain
-            await commits.wait_for_trial(self._style)
+            await commits.wait_for_trial(self.style)
         try:
-            async with self._begin(deadline, isolation) as transaction:
+            async with self.database.begin(deadline, isolation) as transaction:
                 try:
                     if notify := on_begin.get():
                         notify()
                     yield transaction
                     if not transaction.is_intact():  # psycopg and Django would skip the COMMIT in silence
                         raise ConnectionError(NOT_COMMITTED)
-                    is_trial = commits and transaction.is_outermost and await commits.wait_for_trial(self._style, claims=True)
+                    is_trial = commits and transaction.is_outermost and await commits.wait_for_trial(self.style, claims=True)
                 except BaseException as error:
                     failure = error
                     deadline.expect_rollback()
@@ -167,25 +179,26 @@ class Transactions(ABC):
         if commits:
             commits.misses = 0
 
-    async def _query(
-        self, transaction: Transaction, sql: str, values: Arguments | None, patience: Patience | None = None
-    ) -> Sequence[Sequence[Any]]:
-        """Runs one of our statements under a deadline: 10 seconds, or the longer time that `patience` allows.
 
-        If `values` is None, it returns no rows.
-        """
-        rows: Sequence[Sequence[Any]] = ()
-        transaction.deadline.expect_answer(patience, transaction.driver)
-        try:
-            if values is None:
-                await transaction.execute(sql)
-            else:
-                rows = await transaction.query(sql, values)
-        except Exception as error:
-            if has_outdated_library(error):  # only a new session loads the upgraded library
-                await transaction.abort()
-            raise
-        transaction.deadline.expect_answer()
-        if patience:
-            patience.misses = 0
-        return rows
+async def query_in_time(
+    transaction: Transaction, sql: str, values: Arguments | None, patience: Patience | None = None
+) -> Sequence[Sequence[Any]]:
+    """Runs one of our statements under a deadline: 10 seconds, or the longer time that `patience` allows.
+
+    If `values` is None, it returns no rows.
+    """
+    rows: Sequence[Sequence[Any]] = ()
+    transaction.deadline.expect_answer(patience, transaction.driver)
+    try:
+        if values is None:
+            await transaction.execute(sql)
+        else:
+            rows = await transaction.query(sql, values)
+    except Exception as error:
+        if has_outdated_library(error):  # only a new session loads the upgraded library
+            await transaction.abort()
+        raise
+    transaction.deadline.expect_answer()
+    if patience:
+        patience.misses = 0
+    return rows

@@ -63,12 +63,12 @@ class Bounds:
 
     def warn_if_stalled(self) -> None:
         """Warns once when the loop has been at a bound without progress for the lease."""
-        consumer, now = self.dispatcher.consumer, time.monotonic()
+        policy, now = self.dispatcher.policy, time.monotonic()
         if not (bound := self.reached()):
             self.stalled_since = None
         elif (since := self.stalled_since) is None:
             self.stalled_since, self.is_reported = now, False
-        elif now >= since + consumer.lease.total_seconds() and not self.is_reported:
+        elif now >= since + policy.lease.total_seconds() and not self.is_reported:
             self.is_reported = True
             if oldest := self.dispatcher.oldest():
-                log.warning(AT_BOUND, consumer.name, bound, place(oldest))
+                log.warning(AT_BOUND, policy.name, bound, place(oldest))

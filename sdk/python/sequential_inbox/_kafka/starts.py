@@ -9,11 +9,10 @@ the first poll that has a new message. If the culprit comes later still, each fu
 """
 
 import logging
-from typing import Any
 
-from .._consumer import AnyStyle
 from .._inbox.errors import kind_and_stack, note_record
 from .._inbox.message import Message, Outcome
+from .._scheduler.scheduler import Scheduler
 from .identify import place
 
 SUFFIX = ": starts"
@@ -24,8 +23,9 @@ log = logging.getLogger("sequential_inbox")
 
 
 class Starts:
-    def __init__(self, consumer: AnyStyle[Any], group: str) -> None:
-        self.consumer, self.group = consumer, shortened(group, MAX_NAME_BYTES)
+    def __init__(self, scheduler: Scheduler, group: str) -> None:
+        self.scheduler, self.processor, self.policy = scheduler, scheduler.processor, scheduler.policy
+        self.group = shortened(group, MAX_NAME_BYTES)
         self.counted: set[str] = set()  # the partitions that this loop has read
         self.storing: set[str] = set()
         self.ending: set[str] = set()  # those of `storing` that have had a new message in this poll
@@ -35,20 +35,20 @@ class Starts:
         """Counts a start for each partition that this loop has not read before."""
         firsts = {partition: it for it in reversed(messages) if (partition := partition_of(it)) not in self.counted}
         self.counted.update(firsts)
-        if not firsts or self.consumer.test_pool:
+        if not firsts or self.policy.test_pool:
             return
-        name = shortened(self.consumer.name, MAX_NAME_BYTES - len(SUFFIX)) + SUFFIX
+        name = shortened(self.policy.name, MAX_NAME_BYTES - len(SUFFIX)) + SUFFIX
         try:
-            are_third = await self.consumer._count_twice(name, [self.id_of(it) for it in firsts.values()])
+            are_third = await self.processor.inbox.count_twice(name, [self.id_of(it) for it in firsts.values()])
         except Exception as error:  # the records themselves will meet it again, and report it
-            log.debug("%s: a start is not counted after %s\n%s", self.consumer.name, *kind_and_stack(error))
+            log.debug("%s: a start is not counted after %s\n%s", self.policy.name, *kind_and_stack(error))
             return
         finally:  # the reader may never need a connection again, and Django would keep it open
-            self.consumer._style.close_connections()
+            self.processor.style.close_connections()
         for (partition, message), is_third in zip(firsts.items(), are_third, strict=True):
             if is_third:
                 self.storing.add(partition)
-                log.warning(THIRD_START, self.consumer.name, place(message))
+                log.warning(THIRD_START, self.policy.name, place(message))
 
     def id_of(self, message: Message) -> str:
         """The timestamp tells the record from one at the same offset of an earlier topic with this name."""
@@ -61,7 +61,7 @@ class Starts:
     async def store(self, partition: str, message: Message) -> Outcome:
         """`message` is that of a record, or what an override of process_batch() has made of it."""
         try:
-            is_new = await self.consumer._put(message, None)
+            is_new = await self.scheduler.put(message, None)
         except Exception as error:
             note_record(error, message.headers)
             raise

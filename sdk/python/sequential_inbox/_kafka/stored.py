@@ -6,7 +6,7 @@ The workers end at the stop. A job would then return without having run the reco
 from collections.abc import Callable
 from typing import Any
 
-from .._consumer import Async, Blocking
+from .._consumer import Async, Blocking, overrides, parts_of
 from .._inbox.message import Message
 from .._workers.leases import Leases
 
@@ -14,6 +14,7 @@ from .._workers.leases import Leases
 class Stored:
     def __init__(self, consumer: Blocking[Any] | Async[Any], is_halting: Callable[[], bool]) -> None:
         self.consumer, self.is_halting = consumer, is_halting
+        self.processor, self.scheduler = parts_of(consumer).processor, parts_of(consumer).scheduler
         self.leased: list[Message] = []  # what the last poll has returned, until that has an outcome
         self.is_finished = False
 
@@ -25,7 +26,7 @@ class Stored:
         """
         tried: set[int | None] = set()
         while not self.is_halting():
-            self.leased = self.leased or await self.consumer._poll(1)
+            self.leased = self.leased or await self.processor.poll(1)
             if not self.leased:
                 self.is_finished = True
                 return
@@ -39,9 +40,10 @@ class Stored:
                 tried.add(message.message_id)
 
     async def process(self, message: Message) -> object:
-        consumer = self.consumer
-        return await (consumer._style.call(consumer.process, message) if consumer._overrides("process") else consumer._process(message))
+        if overrides(self.consumer, "process"):
+            return await self.processor.style.call(self.consumer.process, message)
+        return await self.scheduler.process(message)
 
     async def give_back(self) -> None:
         """If the lease of a cancelled message expired instead, the inbox would count that as a crash."""
-        await Leases(self.consumer).give_back([self.consumer._prepare(it) for it in self.leased])
+        await Leases(self.processor).give_back([self.processor.prepare(it) for it in self.leased])

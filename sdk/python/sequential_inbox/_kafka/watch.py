@@ -3,11 +3,11 @@
 import logging
 import threading
 import time
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from .._consumer import AnyStyle
+from .._processing.policy import Policy
 
 TICK_SECONDS = 1
 
@@ -20,8 +20,8 @@ class Call(NamedTuple):
 
 
 class Watch:
-    def __init__(self, consumer: AnyStyle[Any]) -> None:
-        self.consumer = consumer
+    def __init__(self, policy: Policy[Any], stall_checks: set[Callable[[], bool]]) -> None:
+        self.policy, self.stall_checks = policy, stall_checks
         self.call: Call | None = None
 
     @contextmanager
@@ -29,11 +29,11 @@ class Watch:
         """Watches during the block, from a thread of its own, because `identify` may block the event loop."""
         ended = threading.Event()
         threading.Thread(target=self.report_until, args=[ended], name="sequential_inbox", daemon=True).start()
-        self.consumer._stall_checks.add(self.is_stalled)
+        self.stall_checks.add(self.is_stalled)
         try:
             yield
         finally:
-            self.consumer._stall_checks.remove(self.is_stalled)
+            self.stall_checks.remove(self.is_stalled)
             ended.set()
 
     async def during[T](self, record: str, identifying: Awaitable[T]) -> T:
@@ -48,7 +48,7 @@ class Watch:
 
     def overdue_call(self) -> Call | None:
         call = self.call  # another thread can replace it
-        return call if call and time.monotonic() - call.started_at >= self.consumer.lease.total_seconds() else None
+        return call if call and time.monotonic() - call.started_at >= self.policy.lease.total_seconds() else None
 
     def report_until(self, ended: threading.Event) -> None:
         reported = None
@@ -56,4 +56,4 @@ class Watch:
             if (call := self.overdue_call()) and call is not reported:
                 reported = call
                 text = "%s: identify for the record %s has outlived the lease, and all records wait for it"
-                log.warning(text, self.consumer.name, call.record)
+                log.warning(text, self.policy.name, call.record)

@@ -9,7 +9,6 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import accumulate, compress, islice, takewhile
-from typing import Any
 
 from .._inbox.errors import log_text, sqlstate
 from .._inbox.message import Outcome
@@ -38,8 +37,9 @@ class Unfit(Exception):
 class Batches:
     """Works through the messages in `todo`, in order. `process` runs one message in a transaction of its own."""
 
-    def __init__(self, consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> None:
-        self.consumer, self.size, self.todo, self.process = consumer, size, deque(todo), process
+    def __init__(self, processor: Processor, size: BatchSize, todo: Iterable[Job], process: Single) -> None:
+        self.processor, self.policy, self.inbox = processor, processor.policy, processor.inbox
+        self.size, self.todo, self.process = size, deque(todo), process
         self.outcomes: list[Outcome] = []  # those that run() has got so far, also if it is stopped or raises
         self.exit: SystemExit | None = None  # a SystemExit from a batch, which run() raises only at its end
 
@@ -87,23 +87,23 @@ class Batches:
 
     async def run_together(self, group: list[Job]) -> list[Outcome]:
         """Returns no outcomes if the batch was rolled back. The messages to blame are then marked as `runs_alone`."""
-        consumer, start, generation = self.consumer, time.monotonic(), self.size.generation
-        deadline, to_blame, reached = consumer._deadline(), group, len(group)
+        processor, policy, start, generation = self.processor, self.policy, time.monotonic(), self.size.generation
+        deadline, to_blame, reached = self.inbox.transactions.deadline(), group, len(group)
         spans: dict[int, Span] = {}  # by the index in the group
         has_begun = False
         try:
-            async with consumer._transaction(deadline, consumer.isolation) as transaction:
+            async with self.inbox.transactions.run(deadline, policy.isolation) as transaction:
                 has_begun = True
-                taken, own_lock_timeout = await consumer._take_batch(transaction, arrays(group))
+                taken, own_lock_timeout = await self.inbox.take_batch(transaction, arrays(group))
                 for index, job in compress(enumerate(group), taken):
-                    to_blame, reached, spans[index] = [job], index + 1, consumer._span(job.message)
+                    to_blame, reached, spans[index] = [job], index + 1, processor.span(job.message)
                     with spans[index]:
                         await with_variables(job.variables, self.handle(transaction, job))
                 to_blame, reached = group, len(group)
                 if any(taken):  # COMMIT runs deferred triggers, which must not meet the batch's short lock_timeout
-                    await consumer._done(transaction, own_lock_timeout)
+                    await self.inbox.done(transaction, own_lock_timeout)
         except BaseException as error:
-            if consumer._is_interruption(error):
+            if processor.is_interruption(error):
                 for span in spans.values():
                     span.fail(error)
                     span.end("error")
@@ -118,27 +118,27 @@ class Batches:
                 it.runs_alone = True
             self.size.after_failed_batch(reached, time.monotonic() - start, generation)
             self.log(str(error) if isinstance(error, Unfit) else sqlstate(error) or type(error).__name__)
-            log_text(consumer.name, "a batch", error)
+            log_text(policy.name, "a batch", error)
             return []
         self.size.after_batch(len(group), time.monotonic() - start, generation)
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         for index, (job, outcome) in enumerate(zip(group, outcomes, strict=True)):
-            (spans.get(index) or consumer._span(job.message)).end(outcome)
+            (spans.get(index) or processor.span(job.message)).end(outcome)
         return outcomes
 
     async def handle(self, transaction: Transaction, job: Job) -> None:
         start = time.monotonic()
-        await self.consumer._handle_in_time(transaction, [job.message], in_batch=True)
+        await self.processor.handlers.run(transaction, [job.message], in_batch=True)
         if not transaction.is_intact():  # the next handler would fail, or write outside the transaction
             raise Unfit("a handler that has ended the transaction, or swallowed an SQL error")
         if time.monotonic() - start >= SLOW_HANDLER_SECONDS:  # the handler may have swallowed a lock_timeout (W41)
             raise Unfit("a handler that has taken 18 ms or more")
 
     def log(self, reason: str) -> None:
-        log.info("%s: a batch is rolled back after %s", self.consumer.name, reason)
-        if self.size.falls >= FALLS_TO_LOG and not self.consumer._has_logged_batches:
-            self.consumer._has_logged_batches = True
-            log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.consumer.name, reason)
+        log.info("%s: a batch is rolled back after %s", self.policy.name, reason)
+        if self.size.falls >= FALLS_TO_LOG and not self.processor.has_logged_batches:
+            self.processor.has_logged_batches = True
+            log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.policy.name, reason)
 
 
 def within_payload_limit(group: list[Job]) -> list[Job]:

@@ -9,13 +9,13 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import compress
 from operator import attrgetter
-from typing import Any
 
 from .._inbox.errors import StricterIsolation, decision, is_conflict, log_text, sqlstate, stricter_isolation
 from .._inbox.isolation import Isolation
 from .._inbox.message import Message, Outcome
 from .batch_size import BatchSize
 from .batches import Batches, Single, arrays, within_payload_limit
+from .policy import is_bulk
 from .processor import Job, Processor, Search, Stage, is_blameless
 from .telemetry import Ending
 
@@ -36,7 +36,7 @@ class Lists(Batches):
     async def step(self) -> list[tuple[Job, Outcome]]:
         finished = await super().step()
         succeeded = [job for job, outcome in finished if outcome in ("processed", "not_taken")]
-        self.consumer._list_length.after_finished(len(succeeded))
+        self.processor.list_length.after_finished(len(succeeded))
         for job in succeeded:
             if job.search:
                 self.count_success(job.search)
@@ -48,8 +48,8 @@ class Lists(Batches):
         It warns once for each reason, so that a chance deadlock does not use up the warning about a handler's bug.
         """
         search.left -= 1
-        if search.left == 0 and self.consumer._vain_searches.setdefault(search.reason, search) is search:
-            log.warning("%s: lists fail although each of their messages succeeds: %s", self.consumer.name, search.reason)
+        if search.left == 0 and self.processor.vain_searches.setdefault(search.reason, search) is search:
+            log.warning("%s: lists fail although each of their messages succeeds: %s", self.policy.name, search.reason)
 
     def next_group(self) -> list[Job]:
         group = self.leading()
@@ -63,28 +63,28 @@ class Lists(Batches):
         If it then fails, its parts begin at the consumer's level again. The handler may not ask for them, and if it takes a
         lock and then reads, the stricter level would hide what the lock's last holder has committed.
         """
-        isolation = self.consumer.isolation
+        isolation = self.policy.isolation
         while True:  # each round has a stricter level
             attempt = partial(self.run_list, group, isolation)
             try:
-                return await (attempt() if isolation == self.consumer.isolation else self.consumer._turns.run(attempt))
+                return await (attempt() if isolation == self.policy.isolation else self.processor.turns.run(attempt))
             except StricterIsolation as request:
                 isolation = request.level
 
     async def run_list(self, group: list[Job], isolation: Isolation | None) -> list[Outcome]:
-        consumer, messages = self.consumer, [it.message for it in group]
-        span, deadline, stage = consumer._span(messages), consumer._deadline(), Stage.TAKE
+        processor, policy, messages = self.processor, self.policy, [it.message for it in group]
+        span, deadline, stage = processor.span(messages), self.inbox.transactions.deadline(), Stage.TAKE
         try:
             with span:
-                async with consumer._transaction(deadline, isolation) as transaction:
-                    if any(taken := await consumer._take_list(transaction, arrays(group))):
+                async with self.inbox.transactions.run(deadline, isolation) as transaction:
+                    if any(taken := await self.inbox.take_list(transaction, arrays(group))):
                         stage = Stage.HANDLER
-                        await consumer._handle_in_time(transaction, list(compress(messages, taken)), in_batch=False)
+                        await processor.handlers.run(transaction, list(compress(messages, taken)), in_batch=False)
                         stage = Stage.DONE
-                        await consumer._done(transaction)
+                        await self.inbox.done(transaction)
                         stage = Stage.COMMIT
         except BaseException as error:
-            if consumer._is_interruption(error):
+            if processor.is_interruption(error):
                 span.fail(error)
                 endings: list[Ending] = ["error"] * len(group)
                 span.end(*endings)
@@ -97,18 +97,18 @@ class Lists(Batches):
             if level := stricter_isolation(error, isolation):
                 raise StricterIsolation(level) from error
             group[0].has_conflicted = is_conflict(error)
-            if isolation != consumer.isolation:
-                consumer._turns.note_failure(error)
+            if isolation != policy.isolation:
+                processor.turns.note_failure(error)
             reason = sqlstate(error) or type(error).__name__
             if is_blameless(error, stage, deadline):
                 probe_outage(group)
             else:
                 split(group, named_index(group, error), Search(reason, len(group)))
-            log.info("%s: a list of %d messages is rolled back after %s", consumer.name, len(group), reason)
-            log_text(consumer.name, "a list", error)
+            log.info("%s: a list of %d messages is rolled back after %s", policy.name, len(group), reason)
+            log_text(policy.name, "a list", error)
             return []
-        if isolation != consumer.isolation:
-            consumer._turns.note_success()
+        if isolation != policy.isolation:
+            processor.turns.note_success()
         outcomes: list[Outcome] = ["processed" if it else "not_taken" for it in taken]
         span.end(*outcomes)
         return outcomes
@@ -158,5 +158,5 @@ def probe_outage(group: list[Job]) -> None:
     group[-1].ends_part = True  # keeps the rest with its task in the Kafka loop, whose queue would forget the outage
 
 
-def lists_or_batches(consumer: Processor[Any], size: BatchSize, todo: Iterable[Job], process: Single) -> Batches:
-    return (Lists if consumer._is_bulk() else Batches)(consumer, size, todo, process)
+def lists_or_batches(processor: Processor, size: BatchSize, todo: Iterable[Job], process: Single) -> Batches:
+    return (Lists if is_bulk(processor.policy) else Batches)(processor, size, todo, process)

@@ -18,10 +18,11 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn
 
 from .._inbox.deadline import TICK_SECONDS
-from .._inbox.errands import Errand
 from .._inbox.message import Message, Outcome
-from .._inbox.styles import Style, Task, Threads, finish, join
 from .._inbox.transaction import Transaction
+from .._styles.errands import Errand
+from .._styles.style import Style, Task, join
+from .._styles.threads import Threads, finish
 from .policy import Policy
 from .variables import changes, set_all
 
@@ -44,7 +45,7 @@ class WorkerState:
     of kafka.consume() also has one, with `is_reader`, for all its threads or tasks, so that it can cancel their handlers.
     """
 
-    consumer: object
+    policy: Policy[Any]  # that of the consumer whose handlers it runs
     can_be_cancelled: bool = False
     is_reader: bool = False
     is_cancelled: bool = False
@@ -72,6 +73,18 @@ class WorkerState:
 
 
 current_worker: ContextVar[WorkerState | None] = ContextVar("sequential_inbox", default=None)
+
+
+def worker_of(policy: Policy[Any]) -> WorkerState | None:
+    """Returns the state of the current thread or task, if that is one of this consumer's workers."""
+    caller = caller_of(policy)
+    return caller if caller and not caller.is_reader else None
+
+
+def caller_of(policy: Policy[Any]) -> WorkerState | None:
+    """Like worker_of(), but also returns the state of this consumer's Kafka loop."""
+    caller = current_worker.get()
+    return caller if caller and caller.policy is policy else None
 
 
 class LimitedCall:

@@ -10,13 +10,14 @@ from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
+from typing import Any
 
-from .._inbox.calls import Inbox
 from .._inbox.message import Message
 from .._inbox.transaction import Transaction
 from .._inbox.values import utf8
-from .cancellation import Cancelled, LimitedCall, WorkerState, current_worker
-from .policy import AnyHandler, Policy, unwrap_bulk
+from .._styles.style import Style
+from .cancellation import Cancelled, LimitedCall, WorkerState, caller_of, current_worker
+from .policy import Policy, is_bulk, unwrap_bulk
 
 FLAT = frozenset([str, type(None)])  # the usual types of a header's value, which need no deep copy
 
@@ -70,49 +71,38 @@ class Running:
             run.report_if_overdue()
 
 
-class HandlerRunner[Handler: AnyHandler](Policy[Handler], Inbox):
-    def __post_init__(self) -> None:
-        Policy.__post_init__(self)
-        Inbox.__post_init__(self)
-        self._running = Running()
+class HandlerRunner:
+    def __init__(self, policy: Policy[Any], style: Style) -> None:
+        self.policy, self.style = policy, style
+        self.running = Running()
 
-    async def _handle_in_time(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
+    async def run(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
         """Calls the handler once. Only a bulk handler can get more than one message."""
-        worker = self._caller() or WorkerState(self)  # a stand-in for the application's own loop, which nobody cancels
+        worker = caller_of(self.policy) or WorkerState(self.policy)  # a stand-in for the application's own loop
         if worker.is_cancelled:
             raise Cancelled
         transaction.deadline.lift()
         worker.transactions.add(transaction)
-        worker.overdue_at = time.monotonic() + self.lease.total_seconds()
+        worker.overdue_at = time.monotonic() + self.policy.lease.total_seconds()
         try:
             handle = partial(self._handle, transaction, messages, in_batch)
-            await LimitedCall(self, self._style, transaction, worker, handle).run()
+            await LimitedCall(self.policy, self.style, transaction, worker, handle).run()
         finally:
             worker.transactions.discard(transaction)
             worker.overdue_at = math.inf
 
     async def _handle(self, transaction: Transaction, messages: list[Message], in_batch: bool) -> None:
-        given = [fresh(it) for it in messages] if self._is_bulk() else fresh(messages[0])
+        given = [fresh(it) for it in messages] if is_bulk(self.policy) else fresh(messages[0])
         worker = current_worker.get()
         current_worker.set(None)  # the handler's own calls are not those of a worker
         try:
-            with self._running.track(self.name, messages, self.lease):
+            with self.running.track(self.policy.name, messages, self.policy.lease):
                 async with transaction.lend(messages[0] if len(messages) == 1 else None, in_batch) as arguments:
-                    result = await self._style.call(unwrap_bulk(self.handle), *arguments, given)
+                    result = await self.style.call(unwrap_bulk(self.policy.handle), *arguments, given)
                     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
                         raise TypeError(f"the handler returned a {type(result).__name__}, whose body has not run")
         finally:
             current_worker.set(worker)  # unlike reset(), this works when an unfinished task is collected
-
-    def _worker(self) -> WorkerState | None:
-        """Returns the state of the current thread or task, if that is one of this consumer's workers."""
-        caller = self._caller()
-        return caller if caller and not caller.is_reader else None
-
-    def _caller(self) -> WorkerState | None:
-        """Like _worker(), but also returns the state of this consumer's Kafka loop."""
-        caller = current_worker.get()
-        return caller if caller and caller.consumer is self else None
 
 
 def fresh(message: Message) -> Message:

@@ -26,7 +26,7 @@ from weakref import WeakKeyDictionary
 
 from .._inbox.deadline import PROMPT_SECONDS
 from .._inbox.errors import is_outage
-from .._inbox.styles import Event, Style
+from .._styles.style import Event, Style
 from .policy import Policy
 
 LOOK_SECONDS = 1  # how often a waiting call checks the two exceptions, once nothing has succeeded for 10 seconds
@@ -96,8 +96,8 @@ class Semaphore:
 class Permit:
     """Joins the semaphore's queue when it is created. Release it, whether it was granted or not."""
 
-    def __init__(self, semaphore: Semaphore, consumer: Policy[Any], is_for_worker: bool = False) -> None:
-        self.semaphore, self.consumer, self.is_for_worker = semaphore, consumer, is_for_worker
+    def __init__(self, semaphore: Semaphore, policy: Policy[Any], is_for_worker: bool = False) -> None:
+        self.semaphore, self.policy, self.is_for_worker = semaphore, policy, is_for_worker
         self.wake: Event | None = None  # only during wait()
         semaphore.queue[self] = None
 
@@ -163,12 +163,12 @@ class Caller:
     The tasks of process_batch() and of the Kafka loop may not skip the queue: no handler waits for a broker's loop.
     """
 
-    def __init__(self, semaphore: Semaphore, consumer: Policy[Any], style: Style, may_skip: bool) -> None:
-        self.semaphore, self.consumer, self.style, self.may_skip = semaphore, consumer, style, may_skip
+    def __init__(self, semaphore: Semaphore, policy: Policy[Any], style: Style, may_skip: bool) -> None:
+        self.semaphore, self.policy, self.style, self.may_skip = semaphore, policy, style, may_skip
         self.started_at = time.monotonic()
 
     def new_permit(self) -> Permit:
-        return Permit(self.semaphore, self.consumer)
+        return Permit(self.semaphore, self.policy)
 
     async def acquire(self, permit: Permit, wake: Event, is_needed: Callable[[], bool] = lambda: True) -> bool:
         """Returns false if the permit is no longer needed. Set `wake` when that happens."""
@@ -176,7 +176,7 @@ class Caller:
             if not is_needed():
                 return False
             if self.can_skip() and permit.skip():
-                log.warning(SKIPPING, self.consumer.name)
+                log.warning(SKIPPING, self.policy.name)
                 break
             if self.must_fail():
                 raise NoPermit(NO_PERMIT)
@@ -213,9 +213,9 @@ class Caller:
         if not self.may_skip or self.semaphore.skipper:
             return False
         holders = self.semaphore.granted()
-        if any(it.consumer.name == self.consumer.name and not it.is_for_worker for it in holders):
+        if any(it.policy.name == self.policy.name and not it.is_for_worker for it in holders):
             return False
-        return self.stall_seconds() >= max((it.consumer.lease.total_seconds() for it in holders), default=0)
+        return self.stall_seconds() >= max((it.policy.lease.total_seconds() for it in holders), default=0)
 
     def must_fail(self) -> bool:
         return self.stall_seconds() >= 0 and self.semaphore.outage_at > self.quiet_since()

@@ -99,7 +99,7 @@ class Policy[Handler: AnyHandler]:
 
     def __post_init__(self) -> None:
         if isinstance(self.batch_size, DefaultSize):
-            self.batch_size = DefaultSize(DEFAULT_LIST_SIZE) if self._is_bulk() else DEFAULT_SIZE
+            self.batch_size = DefaultSize(DEFAULT_LIST_SIZE) if is_bulk(self) else DEFAULT_SIZE
         check_name("name", self.name)
         check_name("schema", self.schema)
         check_count("max_attempts", self.max_attempts, 2**31 - 1)
@@ -121,8 +121,9 @@ class Policy[Handler: AnyHandler]:
         if inspect.isgeneratorfunction(handle) or inspect.isasyncgenfunction(handle):
             raise TypeError("the handler must not be a generator, because calling one runs none of its body")
 
-    def _is_bulk(self) -> bool:
-        return isinstance(self.handle, Bulk)
+
+def is_bulk(policy: Policy[Any]) -> bool:
+    return isinstance(policy.handle, Bulk)
 
 
 def check_count(name: str, value: object, most: int) -> None:

@@ -1,14 +1,15 @@
 """Processes, stores and polls single messages."""
 
 import logging
-from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
 from functools import partial
+from typing import Any
 from weakref import WeakValueDictionary
 
+from .._inbox.calls import Inbox
 from .._inbox.deadline import Deadline
 from .._inbox.errors import (
     DISK_FULL,
@@ -30,13 +31,14 @@ from .._inbox.errors import (
 )
 from .._inbox.isolation import Isolation
 from .._inbox.message import Message, Outcome, Postpone
-from .._inbox.transaction import Arguments
+from .._inbox.transaction import Arguments, Database
 from .._inbox.values import as_stored, content, envelope
-from .cancellation import Cancelled
+from .._styles.style import Style
+from .cancellation import Cancelled, worker_of
 from .handler import HandlerRunner
 from .list_length import ListLength
 from .permits import Semaphore, semaphore_of
-from .policy import AnyHandler
+from .policy import Policy
 from .telemetry import Span, with_trace
 from .turns import Turns
 from .variables import Variables, variables_of, with_variables
@@ -104,49 +106,50 @@ class Stage(Enum):
     COMMIT = auto()
 
 
-class Processor[Handler: AnyHandler](HandlerRunner[Handler]):
-    _has_logged_batches = False
+class Processor:
+    """Its public attributes are what the batches and lists of one consumer share with its single messages."""
 
-    def __post_init__(self) -> None:
-        super().__post_init__()
+    def __init__(self, policy: Policy[Any], inbox: Inbox, database: Database, style: Style) -> None:
+        self.policy, self.inbox, self.style, self._database = policy, inbox, style, database
+        self.handlers = HandlerRunner(policy, style)
+        self.has_logged_batches = False
         # The messages that this consumer has polled, by id().
         self._polled: WeakValueDictionary[int, Message] = WeakValueDictionary()
         # For each reason, the first failed list whose messages have then all succeeded. Only that one is logged.
-        self._vain_searches: dict[str, Search] = {}
-        self._list_length = ListLength(self.batch_size)
+        self.vain_searches: dict[str, Search] = {}
+        self.list_length = ListLength(self.policy.batch_size)
         # The application has not chosen its concurrency for an isolation level that the client has raised.
-        self._turns = Turns(self._style)
+        self.turns = Turns(self.style)
 
-    @abstractmethod
-    def _pool_size(self) -> float:
-        """Returns how many connections the caller's threads or tasks can have at once, which may be infinite."""
+    def pool_size(self) -> float:
+        return self._database.pool_size()
 
-    def _semaphore(self) -> Semaphore:
+    def semaphore(self) -> Semaphore:
         """Returns the pool's semaphore. It looks the pool up each time, because an application can resize or replace it."""
-        semaphore = semaphore_of(self._pool_key())
-        if self.concurrency > 1:
-            semaphore.fit(self._pool_size())
+        semaphore = semaphore_of(self._database.pool_key())
+        if self.policy.concurrency > 1:
+            semaphore.fit(self.pool_size())
         return semaphore
 
-    def _prepare(self, given: Message) -> Job:
+    def prepare(self, given: Message) -> Job:
         message = as_stored(given)
         is_polled = self._polled.get(id(given)) is given
         arguments = envelope(message) | ({} if is_polled else content(message))
-        return Job(message, arguments, is_polled, message.alone, self.isolation, variables_of(given))
+        return Job(message, arguments, is_polled, message.alone, self.policy.isolation, variables_of(given))
 
-    def _span(self, subject: Message | list[Message]) -> Span:
-        return Span(self.name, subject, is_worker=self._worker() is not None)
+    def span(self, subject: Message | list[Message]) -> Span:
+        return Span(self.policy.name, subject, is_worker=worker_of(self.policy) is not None)
 
-    async def _deliver(self, job: Job) -> Outcome:
+    async def deliver(self, job: Job) -> Outcome:
         return await with_variables(job.variables, self._deliver_in_span(job))
 
     async def _deliver_in_span(self, job: Job) -> Outcome:
-        span, outcome = self._span(job.message), None
+        span, outcome = self.span(job.message), None
         try:
             with span:
                 while outcome is None:
                     attempt = partial(self._take_and_handle, job, span)
-                    outcome = await (attempt() if job.isolation == self.isolation else self._turns.run(attempt))
+                    outcome = await (attempt() if job.isolation == self.policy.isolation else self.turns.run(attempt))
         except BaseException as error:
             if job.is_handed_over(error):
                 span.end("repeated")
@@ -161,80 +164,80 @@ class Processor[Handler: AnyHandler](HandlerRunner[Handler]):
     async def _take_and_handle(self, job: Job, span: Span) -> Outcome | None:
         """Returns None if the transaction must run again, at the isolation level that the handler has asked for."""
         message, arguments = job.message, with_trace(job.arguments)
-        deadline, stage = self._deadline(), Stage.TAKE
+        deadline, stage = self.inbox.transactions.deadline(), Stage.TAKE
         try:
-            async with self._transaction(deadline, job.isolation) as transaction:
-                if is_taken := await self._take(transaction, arguments):
+            async with self.inbox.transactions.run(deadline, job.isolation) as transaction:
+                if is_taken := await self.inbox.take(transaction, arguments):
                     stage = Stage.HANDLER
-                    await self._handle_in_time(transaction, [message], in_batch=False)
+                    await self.handlers.run(transaction, [message], in_batch=False)
                     stage = Stage.DONE
-                    await self._done(transaction)
+                    await self.inbox.done(transaction)
                     stage = Stage.COMMIT
-            if job.isolation != self.isolation:
-                self._turns.note_success()
+            if job.isolation != self.policy.isolation:
+                self.turns.note_success()
             return "processed" if is_taken else "not_taken"
         except BaseException as error:
-            if self._is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):
+            if self.is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):
                 raise
             if level := stricter_isolation(error, job.isolation):
                 job.isolation = level
                 return None
             is_outage = is_blameless(error, stage, deadline)
             if stage is not Stage.TAKE and not is_outage:
-                self._list_length.after_failure()
+                self.list_length.after_failure()
             if delay := requested_delay(error):
-                return await self._postpone(arguments, delay)
+                return await self.inbox.postpone(arguments, delay)
             span.fail(error)
             job.has_conflicted = is_conflict(error)
-            if job.isolation != self.isolation:
-                self._turns.note_failure(error)
+            if job.isolation != self.policy.isolation:
+                self.turns.note_failure(error)
             if is_outage:
-                outcome = await self._postpone(arguments, OUTAGE_DELAY)
+                outcome = await self.inbox.postpone(arguments, OUTAGE_DELAY)
             elif stage is Stage.TAKE and not (job.is_polled or is_invalid(error)):
                 raise
             else:
-                if worker := self._worker():
+                if worker := worker_of(self.policy):
                     worker.has_lost_connection = any(it and is_lost(it) for it in (error, error.__context__))
-                outcome = await self._record_failure(arguments, error)
-            self._log(message, error, outcome)
+                outcome = await self.inbox.record_failure(arguments, error)
+            self.log_failure(message, error, outcome)
             if isinstance(error, SystemExit):  # it may come from a signal handler, so it must not be swallowed
                 raise
             return outcome
 
-    async def _store(self, given: Message, within: object) -> bool:
+    async def store(self, given: Message, within: object) -> bool:
         """Returns true if it has committed a new message that the workers will run."""
         message = as_stored(given)
         arguments = with_trace(envelope(message) | content(message))
         if within is not None:  # an error aborts the caller's transaction, so it is the caller's to handle
-            await self._put_within(within, arguments)
+            await self.inbox.put_within(within, arguments)
             return False
         try:
-            return await self._put_alone(arguments)
+            return await self.inbox.put_alone(arguments)
         except Exception as error:
             if not is_invalid(error):
                 raise
-            self._log(message, error, await self._record_failure(arguments, error))
+            self.log_failure(message, error, await self.inbox.record_failure(arguments, error))
             return False
 
-    async def _poll(
+    async def poll(
         self, max_messages: int, max_per_context: int = 1, accept: Callable[[], None] | None = None
     ) -> list[Message]:
-        due = await self._lease(max_messages, max_per_context, accept)
+        due = await self.inbox.lease(max_messages, max_per_context, accept)
         self._polled.update({id(it): it for it in due})
         return due
 
-    def _is_interruption(self, error: BaseException) -> bool:
+    def is_interruption(self, error: BaseException) -> bool:
         """Returns whether the error comes from outside the message, as Ctrl-C or a shutdown does.
 
         Such an error is raised instead of recorded, so the message is not acknowledged.
         """
-        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled | NoTest) or self._style.is_cancellation(error)
+        return isinstance(error, KeyboardInterrupt | GeneratorExit | Cancelled | NoTest) or self.style.is_cancellation(error)
 
-    def _log(self, message: Message, error: BaseException, result: str) -> None:
+    def log_failure(self, message: Message, error: BaseException, result: str) -> None:
         """The warning leaves out the error's text, which can quote the payload. inbox_messages.last_error has it."""
         kind, stack = kind_and_stack(error)
-        log.warning("%s: message %r failed with %s: %s\n%s", self.name, message.id, kind, result, stack)
-        log_text(self.name, f"message {message.id!r}", error)
+        log.warning("%s: message %r failed with %s: %s\n%s", self.policy.name, message.id, kind, result, stack)
+        log_text(self.policy.name, f"message {message.id!r}", error)
 
 
 def is_blameless(error: BaseException, stage: Stage, deadline: Deadline) -> bool:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 
 from .._inbox.errors import sqlstate
-from .._inbox.styles import Event, Style
+from .._styles.style import Event, Style
 
 SERIALIZATION_FAILURE = "40001"
 # Failures that lie further apart can be chance, and must not cost the concurrency. Each conflict also has a winner.

@@ -11,18 +11,20 @@ from typing import Any
 
 from .._inbox.errors import got_no_connection
 from .._inbox.message import Outcome
-from .._inbox.styles import Event, Task, join
 from .._processing.batch_size import SMALLEST, BatchSize
 from .._processing.bulk import BULK_MESSAGES_PER_TASK, lists_or_batches
 from .._processing.permits import Caller, NoPermit, Permit, Semaphore
+from .._processing.policy import Policy, is_bulk
 from .._processing.processor import Job, Processor
+from .._styles.style import Event, Task, join
 
 
 class ConcurrentCall:
     """One call of process_batch(). Its threads need no lock, because each change of their shared state is atomic."""
 
-    def __init__(self, consumer: Processor[Any], size: BatchSize, jobs: list[Job]) -> None:
-        self.consumer, self.size, self.jobs = consumer, size, jobs
+    def __init__(self, processor: Processor, size: BatchSize, jobs: list[Job]) -> None:
+        self.processor, self.policy, self.style = processor, processor.policy, processor.style
+        self.size, self.jobs = size, jobs
         self.todo = deque(groups(jobs))
         self.outcomes: dict[int, Outcome] = {}  # by the index in `jobs`
         self.errors: list[BaseException] = []  # after the first, no task starts another message or batch
@@ -30,15 +32,15 @@ class ConcurrentCall:
         self.wakes: list[Event] = []  # end the tasks' waits for a permit
 
     async def run(self) -> list[Outcome]:
-        consumer = self.consumer
-        batches = lists_or_batches(consumer, self.size, self.jobs, consumer._deliver)
-        if not self.todo or not (semaphore := semaphore_for_caller(consumer)):
+        processor, policy = self.processor, self.policy
+        batches = lists_or_batches(processor, self.size, self.jobs, processor.deliver)
+        if not self.todo or not (semaphore := semaphore_for_caller(processor)):
             return await batches.run()
-        caller = Caller(semaphore, consumer, consumer._style, may_skip=consumer.concurrency == 1)
+        caller = Caller(semaphore, policy, processor.style, may_skip=policy.concurrency == 1)
         if (tasks := self.count_tasks(semaphore)) > 1:
             return await self.run_side_by_side(caller, tasks)
         with caller.new_permit() as permit:
-            await caller.acquire(permit, wake := consumer._style.event())
+            await caller.acquire(permit, wake := processor.style.event())
             return await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
 
     async def next_permit(self, caller: Caller, permit: Permit, wake: Event, has_finished: bool) -> bool:
@@ -52,10 +54,10 @@ class ConcurrentCall:
         return await caller.acquire(permit, wake, lambda: not self.errors)
 
     def count_tasks(self, semaphore: Semaphore) -> int:
-        if self.consumer.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
+        if self.policy.isolation == "serializable":  # even unrelated handlers would conflict, in the inbox's tables
             return 1
-        useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if self.consumer._is_bulk() else 1)
-        return max(min(self.consumer.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
+        useful = len(self.jobs) // (BULK_MESSAGES_PER_TASK if is_bulk(self.policy) else 1)
+        return max(min(self.policy.concurrency, len(self.todo), useful, semaphore.limit or useful), 1)
 
     async def run_side_by_side(self, caller: Caller, tasks: int) -> list[Outcome]:
         """Runs rounds of tasks until all messages are finished, or a round finishes none.
@@ -76,7 +78,7 @@ class ConcurrentCall:
         return [self.outcomes[index] for index in range(len(self.jobs))]
 
     async def run_tasks(self, caller: Caller, count: int) -> None:
-        style, even_share = self.consumer._style, math.ceil(len(self.jobs) / count)
+        style, even_share = self.style, math.ceil(len(self.jobs) / count)
         self.wakes = [style.event() for _ in range(count)]
         tasks: list[Task] = []
         try:
@@ -93,7 +95,7 @@ class ConcurrentCall:
 
     async def wait_for(self, tasks: list[Task]) -> None:
         for task in tasks:
-            await join(self.consumer._style, task, math.inf)
+            await join(self.style, task, math.inf)
 
     def has_work(self) -> bool:
         return bool(self.todo) and not self.errors
@@ -109,7 +111,7 @@ class ConcurrentCall:
             while has_connection and self.has_work():
                 with caller.new_permit() as permit:
                     if await caller.acquire(permit, wake, self.has_work):
-                        share = self.take_share(share_size(self.consumer, self.size, even_share))
+                        share = self.take_share(share_size(self.policy, self.size, even_share))
                         has_connection = await self.run_share(share, caller, permit, wake)
         except NoPermit as error:
             self.refusals.append(error)
@@ -117,11 +119,11 @@ class ConcurrentCall:
             self.errors.append(error)
         finally:
             self.wake_tasks()
-            self.consumer._style.close_connections()
+            self.style.close_connections()
 
     async def run_share(self, share: list[int], caller: Caller, permit: Permit, wake: Event) -> bool:
         """Returns false if it has got no permit or no connection, and has handed the rest of the share to the other tasks."""
-        batches = lists_or_batches(self.consumer, self.size, (self.jobs[it] for it in share), self.consumer._deliver)
+        batches = lists_or_batches(self.processor, self.size, (self.jobs[it] for it in share), self.processor.deliver)
         try:
             await caller.run(permit, batches.run(partial(self.next_permit, caller, permit, wake)))
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
@@ -143,19 +145,19 @@ class ConcurrentCall:
         return sorted(share)
 
 
-async def deliver_with_permit(consumer: Processor[Any], job: Job) -> Outcome:
-    if not (semaphore := semaphore_for_caller(consumer)):
-        return await consumer._deliver(job)
-    caller = Caller(semaphore, consumer, consumer._style, may_skip=True)
+async def deliver_with_permit(processor: Processor, job: Job) -> Outcome:
+    if not (semaphore := semaphore_for_caller(processor)):
+        return await processor.deliver(job)
+    caller = Caller(semaphore, processor.policy, processor.style, may_skip=True)
     with caller.new_permit() as permit:
-        await caller.acquire(permit, consumer._style.event())
-        return await caller.run(permit, consumer._deliver(job))
+        await caller.acquire(permit, processor.style.event())
+        return await caller.run(permit, processor.deliver(job))
 
 
-def share_size(consumer: Processor[Any], size: BatchSize, messages_per_task: int) -> int:
+def share_size(policy: Policy[Any], size: BatchSize, messages_per_task: int) -> int:
     """Returns how many messages fill a batch or a list, without leaving other tasks idle. It is 1 if a batch is too small."""
     messages = min(size.messages(), messages_per_task)
-    return messages if messages >= SMALLEST or consumer._is_bulk() else 1
+    return messages if messages >= SMALLEST or is_bulk(policy) else 1
 
 
 def is_without_connection(error: Exception) -> bool:
@@ -163,14 +165,14 @@ def is_without_connection(error: Exception) -> bool:
     return isinstance(error, NoPermit) or got_no_connection(error)
 
 
-def semaphore_for_caller(consumer: Processor[Any]) -> Semaphore | None:
+def semaphore_for_caller(processor: Processor) -> Semaphore | None:
     """Returns the pool's semaphore, or None if the caller must run its messages itself, and without a permit.
 
     That applies to a test's transaction, to a pool of one connection, and to a handler that could deadlock if it waited.
     """
-    if consumer.test_pool or consumer._pool_size() == 1:
+    if processor.policy.test_pool or processor.pool_size() == 1:
         return None
-    return semaphore if (semaphore := consumer._semaphore()).admit_caller() else None
+    return semaphore if (semaphore := processor.semaphore()).admit_caller() else None
 
 
 def groups(jobs: list[Job]) -> list[list[int]]:

@@ -23,13 +23,13 @@ from typing import Any, NamedTuple, Protocol
 
 from .._inbox.errors import lacks_sequence, sqlstate
 from .._inbox.message import Message, Outcome
-from .._inbox.styles import Event, Start, Task
 from .._inbox.transaction import on_begin
 from .._processing.batches import Batches
 from .._processing.bulk import BULK_MESSAGES_PER_TASK, lists_or_batches
 from .._processing.permits import Caller
-from .._processing.policy import DEFAULT_LIST_SIZE
+from .._processing.policy import DEFAULT_LIST_SIZE, is_bulk
 from .._processing.processor import Job
+from .._styles.style import Event, Start, Task
 from .._workers.workers import TICK_SECONDS
 from .caution import Caution, Running
 from .concurrency import is_without_connection, share_size
@@ -91,9 +91,10 @@ class Share:
 class Dispatcher:
     """Whoever changes the queue also starts the tasks that have become due, which saves threads a switch for each message."""
 
-    def __init__(self, consumer: Scheduler[Any], loop: Loop, starts: Sequence[Start]) -> None:
+    def __init__(self, scheduler: Scheduler, loop: Loop, starts: Sequence[Start]) -> None:
         """`starts` has one function for each of the `concurrency` tasks, and each has its own thread."""
-        self.consumer, self.loop, self.starts, self.style = consumer, loop, starts, consumer._style
+        self.scheduler, self.processor, self.policy = scheduler, scheduler.processor, scheduler.policy
+        self.loop, self.starts, self.style = loop, starts, self.processor.style
         self.context = copy_context()  # each task gets a copy, whichever task starts it
         self.wakes = [self.style.event() for _ in starts]
         self.tasks: set[Task] = set()
@@ -107,16 +108,16 @@ class Dispatcher:
         self.shares: set[Share] = set()  # one for each running task
         # A heap. A share gets the first free thread, because Django opens a connection for each thread that is used.
         self.free_slots = list(range(len(starts)))
-        self.semaphore, self.most_tasks = consumer._semaphore(), 1
+        self.semaphore, self.most_tasks = self.processor.semaphore(), 1
         self.fitting = 0  # how many messages a bulk handler would finish in half its timeout, at its last speed
         self.is_failing = False  # whether an error may concern all messages, and none has finished since
         self.probe: Entry[Queued] | None = None  # the last message that retry_one() has brought back
         self.taken_at = self.finished_at = self.warned_at = self.retry_at = -math.inf
 
     def add(self, messages: list[Message], tickets: Sequence[object]) -> None:
-        consumer = self.consumer
-        arrivals = [arrival_of(consumer._prepare(it), ticket) for it, ticket in zip(messages, tickets, strict=True)]
-        semaphore = consumer._semaphore()  # the application can resize or replace the pool
+        processor = self.processor
+        arrivals = [arrival_of(processor.prepare(it), ticket) for it, ticket in zip(messages, tickets, strict=True)]
+        semaphore = processor.semaphore()  # the application can resize or replace the pool
         with self.lock:
             self.semaphore, self.most_tasks = semaphore, min(len(self.starts), semaphore.limit or len(self.starts))
             self.queue.add(arrivals)
@@ -185,12 +186,12 @@ class Dispatcher:
             return math.inf
         if self.is_failing:
             return self.taken_at + REPEAT_SECONDS - time.monotonic()
-        return self.seconds_until_next_list() if self.consumer._is_bulk() and self.queue.taken else 0
+        return self.seconds_until_next_list() if is_bulk(self.policy) and self.queue.taken else 0
 
     def seconds_until_next_list(self) -> float:
         """Returns how long a list must wait before it starts beside the running ones."""
-        queue, batch_size, now = self.queue, self.consumer.batch_size, time.monotonic()
-        is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, self.consumer._reader_size.messages()))
+        queue, batch_size, now = self.queue, self.policy.batch_size, time.monotonic()
+        is_long = queue.can_fill(min(BULK_MESSAGES_PER_TASK, self.scheduler.reader_size.messages()))
         due_at = now if is_long else self.taken_at + LIST_INTERVAL_SECONDS
         if self.caution.covers(now):
             running = [it.running for it in self.shares if it.entries]
@@ -199,13 +200,13 @@ class Dispatcher:
 
     def take_share(self) -> Share:
         """Spreads the unfinished messages over the tasks, but does not make a list shorter than its default for that."""
-        consumer, size = self.consumer, self.consumer._reader_size
-        per_task = max(math.ceil(self.queue.unfinished / self.most_tasks), DEFAULT_LIST_SIZE if consumer._is_bulk() else 1)
+        processor, policy, size = self.processor, self.policy, self.scheduler.reader_size
+        per_task = max(math.ceil(self.queue.unfinished / self.most_tasks), DEFAULT_LIST_SIZE if is_bulk(policy) else 1)
         most = size.messages()
-        if consumer._is_bulk() and consumer.timeout:  # a list that outlasts it runs twice
+        if is_bulk(policy) and policy.timeout:  # a list that outlasts it runs twice
             most = min(most, max(self.fitting, BULK_MESSAGES_PER_TASK, math.ceil(most / self.most_tasks)))
-        entries = self.queue.take(share_size(consumer, size, per_task), most)
-        batches = lists_or_batches(consumer, size, (it.message.job for it in entries), consumer._deliver)
+        entries = self.queue.take(share_size(policy, size, per_task), most)
+        batches = lists_or_batches(processor, size, (it.message.job for it in entries), processor.deliver)
         self.taken_at = time.monotonic()
         slot, has_company = heappop(self.free_slots), bool(self.shares)
         share = Share(entries, batches, self.wakes[slot], slot, self.taken_at, Running(self.taken_at), has_company)
@@ -245,8 +246,8 @@ class Dispatcher:
         It also goes on after a SystemExit in a batch. The message that has raised it must run by itself before the process
         ends, because only that records a failure. Otherwise the message would end each new process too.
         """
-        consumer, batches = self.consumer, share.batches
-        caller = Caller(self.semaphore, consumer, self.style, may_skip=False)
+        policy, batches = self.policy, share.batches
+        caller = Caller(self.semaphore, policy, self.style, may_skip=False)
         on_begin.set(share.note_begin)  # each task has a context of its own
         try:
             while batches.todo:
@@ -256,11 +257,11 @@ class Dispatcher:
                     start, first = time.perf_counter(), batches.todo[0]
                     first.has_conflicted = False
                     outcomes = [it for _, it in await caller.run(permit, batches.step())]
-                goes_back_whole = consumer._is_bulk() and first.has_conflicted and self.note_conflict(share)
+                goes_back_whole = is_bulk(policy) and first.has_conflicted and self.note_conflict(share)
                 self.note_speed(share, outcomes, max(time.perf_counter() - start, 0.001))  # tests freeze clocks
                 await self.finish(share, outcomes)
                 share.is_in_transaction = False
-                if not (batches.exit or (consumer._is_bulk() and batches.is_searching() and not goes_back_whole)):
+                if not (batches.exit or (is_bulk(policy) and batches.is_searching() and not goes_back_whole)):
                     return
                 self.after_change()
         finally:
@@ -270,7 +271,7 @@ class Dispatcher:
 
     def note_speed(self, share: Share, outcomes: list[Outcome], seconds: float) -> None:
         processed = outcomes.count("processed")
-        if timeout := self.consumer.timeout:
+        if timeout := self.policy.timeout:
             self.fitting = int(processed / seconds * timeout.total_seconds() / 2)
         self.caution.note_transaction(share.running, seconds, processed > 0, time.monotonic())
 
@@ -284,7 +285,7 @@ class Dispatcher:
             is_first = not self.caution.has_begun()
             self.caution.begin(time.monotonic())
         if is_first:
-            log.warning(LISTS_CONFLICT, self.consumer.name)
+            log.warning(LISTS_CONFLICT, self.policy.name)
         return True
 
     async def finish(self, share: Share, outcomes: list[Outcome]) -> None:
@@ -297,12 +298,12 @@ class Dispatcher:
             return
         if "not_taken" in outcomes:
             contexts = [it.message.job.message.context for it in share.entries]
-            for workers in self.consumer._works.copy():
+            for workers in self.scheduler.works.copy():
                 workers.ask_for_fresh_poll(contexts)
             async with self.backpressure:
-                await self.consumer._tell_workers(outcomes)
+                await self.scheduler.tell_workers(outcomes)
         else:
-            await self.consumer._tell_workers(outcomes)
+            await self.scheduler.tell_workers(outcomes)
         with self.lock:
             finished = share.entries[: len(outcomes)]
             del share.entries[: len(outcomes)]
@@ -345,7 +346,7 @@ class Dispatcher:
             if self.finished_at >= refused_at or any(it.is_in_transaction for it in self.shares) or self.loop.is_halting():
                 return
             self.is_failing = True
-        span = self.consumer._span(message)
+        span = self.processor.span(message)
         span.fail(error)
         span.end("error")
         self.warn_once_a_second(error)

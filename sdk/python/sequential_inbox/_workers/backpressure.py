@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from .._inbox.styles import Event, Style
+from .._styles.style import Event, Style
 
 PRICE = 2  # for each stored message, the loop waits until the workers have finished this many
 SECONDS_EACH = 0.1

@@ -3,7 +3,6 @@
 from collections import OrderedDict, deque
 from collections.abc import Iterable
 from itertools import groupby
-from typing import Any
 
 from .._inbox.errors import is_outage, sqlstate
 from .._processing.policy import MAX_MESSAGES
@@ -19,8 +18,8 @@ def runs(jobs: Iterable[Job]) -> list[list[Job]]:
 
 
 class Leases:
-    def __init__(self, consumer: Processor[Any]) -> None:
-        self.consumer = consumer
+    def __init__(self, processor: Processor) -> None:
+        self.processor = processor
         # The runs that an outage has kept us from giving back. No poll starts before this is empty, so it stays small.
         self.owed: deque[list[Job]] = deque()
         # The message_id of each message whose handler has lost its connection, as an ordered set.
@@ -64,10 +63,10 @@ class Leases:
         """
         try:
             for it in run:
-                if await self.consumer._give_back(it.arguments):
+                if await self.processor.inbox.give_back(it.arguments):
                     break
         except Exception as error:
             if sqlstate(error) != LOCKED:
-                self.consumer._log(run[0].message, error, "it could not be given back")
+                self.processor.log_failure(run[0].message, error, "it could not be given back")
             return not is_outage(error)
         return True

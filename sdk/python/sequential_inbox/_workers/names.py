@@ -8,10 +8,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-# Identifies a database. The pool cannot, because two pools can lead to one database. Nor can its name alone, because two
-# servers can have a database of the same name.
-DATABASE = "SELECT current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())"
-
 log = logging.getLogger("sequential_inbox")
 
 

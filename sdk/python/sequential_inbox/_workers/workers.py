@@ -9,23 +9,22 @@ import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any
 
 from .._inbox.deadline import PROMPT_SECONDS
 from .._inbox.errors import is_outage, sqlstate
 from .._inbox.message import Message, Outcome
-from .._inbox.styles import Event, Start, Task, join
 from .._processing.batch_size import BatchSize
 from .._processing.batches import Batches
 from .._processing.bulk import BULK_MESSAGES_PER_TASK, lists_or_batches
 from .._processing.cancellation import Cancelled, WorkerState, current_worker
 from .._processing.permits import Permit
-from .._processing.policy import MAX_MESSAGES, unwrap_bulk
+from .._processing.policy import MAX_MESSAGES, is_bulk, unwrap_bulk
 from .._processing.processor import Job, Processor
+from .._styles.style import Event, Start, Task, join
 from .backpressure import SECONDS_EACH, Backpressure
 from .gate import gate
 from .leases import Leases, runs
-from .names import DATABASE, Name, NameInUse, names
+from .names import Name, NameInUse, names
 from .trickle import PAUSE_SECONDS, Flow, Trickle
 
 FIRST_PAUSE_SECONDS = 0.01
@@ -48,15 +47,16 @@ class Workers:
     """One call of work(). If a subclass overrides process(), `process` calls that, so that it sees each single message."""
 
     def __init__(
-        self, consumer: Processor[Any], process: Process, concurrency: int, stop: Event, size: BatchSize,
+        self, processor: Processor, process: Process, concurrency: int, stop: Event, size: BatchSize,
         backpressure: Backpressure,
     ) -> None:
-        self.consumer, self.process, self.concurrency, self.stop = consumer, process, concurrency, stop
-        self.size, self.backpressure, self.style = size, backpressure, consumer._style
-        self.leases = Leases(consumer)
+        self.processor, self.policy, self.style = processor, processor.policy, processor.style
+        self.process, self.concurrency, self.stop = process, concurrency, stop
+        self.size, self.backpressure = size, backpressure
+        self.leases = Leases(processor)
         self.workers: set[WorkerState] = set()  # only the busy workers
         self.draining: set[WorkerState] = set()  # the busy workers that have a backlog, for which the broker's loop slows down
-        self.trickle = Trickle(self.enough(), min(PAUSE_SECONDS, consumer.poll_interval.total_seconds()))
+        self.trickle = Trickle(self.enough(), min(PAUSE_SECONDS, self.policy.poll_interval.total_seconds()))
         self.permits: list[Permit] = []  # one for each idle worker that the next poll is for
         self.permit_wake = self.style.event()  # ends the wait for a permit
         self.wake = self.style.event()  # is set when there may be something to poll
@@ -71,7 +71,7 @@ class Workers:
 
     def enough(self) -> int:
         """Returns how many messages a poll must have, or it counts as short. A full list is never short."""
-        return min(self.size.messages(), BULK_MESSAGES_PER_TASK) if self.consumer._is_bulk() else 0
+        return min(self.size.messages(), BULK_MESSAGES_PER_TASK) if is_bulk(self.policy) else 0
 
     def is_alive(self) -> bool:
         """Returns false after a fatal error, or if handlers that have outlived their lease hold everything up (W33).
@@ -80,7 +80,7 @@ class Workers:
         connection.
         """
         overdue = sum(it.overdue_at < time.monotonic() for it in self.workers.copy())
-        is_stuck = time.monotonic() > self.backpressure.finished_at + self.consumer.lease.total_seconds()
+        is_stuck = time.monotonic() > self.backpressure.finished_at + self.policy.lease.total_seconds()
         return not (self.has_failed or overdue >= self.concurrency or (overdue and is_stuck))
 
     def is_busy(self) -> bool:
@@ -94,7 +94,7 @@ class Workers:
         backlog (K1). A bulk handler's workers have their own answer to that, in trickle.py.
         """
         has_context = self.last_context is not None and self.last_context in contexts
-        if has_context and not self.consumer._is_bulk() and time.monotonic() < self.backpressure.finished_at + SECONDS_EACH:
+        if has_context and not is_bulk(self.policy) and time.monotonic() < self.backpressure.finished_at + SECONDS_EACH:
             was_busy, self.may_have_missed = self.is_busy(), True
             if not was_busy:
                 self.wake.set()
@@ -123,7 +123,7 @@ class Workers:
         self.stopping.set()
         self.permit_wake.set()
         self.wake.set()
-        timeout = self.consumer.shutdown_timeout
+        timeout = self.policy.shutdown_timeout
         await self.wait_until(poller.done, ended, math.inf if timeout is None else timeout.total_seconds())
         if poller.done():
             poller.result()
@@ -142,7 +142,7 @@ class Workers:
         end = time.monotonic() + seconds
         while not condition() and time.monotonic() < end:
             await self.style.wait(ended, TICK_SECONDS)
-            self.consumer._running.report_overdue()
+            self.processor.handlers.running.report_overdue()
 
     async def poll_until_stopped(self, start: Start) -> None:
         try:
@@ -180,14 +180,14 @@ class Workers:
         That comes before the poll, so that no lease runs during the wait. Returns false if work() is stopping, or if there
         are messages to give back first.
         """
-        semaphore = self.consumer._semaphore()
-        self.permits.append(first := Permit(semaphore, self.consumer, is_for_worker=True))
+        semaphore = self.processor.semaphore()
+        self.permits.append(first := Permit(semaphore, self.policy, is_for_worker=True))
         if not first.is_granted():
             gate.leave(self)  # a suspect that holds the permit must not wait for this poll
         if not await first.wait(self.style, self.permit_wake, lambda: not (self.is_stopping() or self.leases.owed)):
             return False
         others = self.concurrency - len(self.workers) - 1
-        self.permits += [Permit(semaphore, self.consumer, is_for_worker=True) for _ in range(others)]
+        self.permits += [Permit(semaphore, self.policy, is_for_worker=True) for _ in range(others)]
         self.release_permits(keep=max(len(set(semaphore.granted()).intersection(self.permits)), 1))
         return True
 
@@ -235,7 +235,7 @@ class Workers:
             await self.sleep(self.pause)
 
     def lengthen_pause(self) -> None:
-        self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.consumer.poll_interval.total_seconds())
+        self.pause = min(max(2 * self.pause, FIRST_PAUSE_SECONDS), self.policy.poll_interval.total_seconds())
 
     async def poll(self, idle: int) -> list[Job] | None:
         """Returns None after a failure."""
@@ -243,18 +243,18 @@ class Workers:
         try:
             if not self.has_name:
                 await self.hold_name()
-            due = await self.consumer._poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN), self.accept_leases)
-            return [self.consumer._prepare(it) for it in due]
+            due = await self.processor.poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN), self.accept_leases)
+            return [self.processor.prepare(it) for it in due]
         except Cancelled:
             return []
         except NameInUse:
             raise
         except Exception as error:
             if sqlstate(error) in NOT_INSTALLED and not is_outage(error):
-                raise RuntimeError(f"the inbox is not installed in the schema {self.consumer.schema!r}") from error
+                raise RuntimeError(f"the inbox is not installed in the schema {self.policy.schema!r}") from error
             if sqlstate(error) == NOT_ALLOWED and not is_outage(error):  # a refused login has it too
-                raise RuntimeError(f"the role may not poll the inbox in the schema {self.consumer.schema!r}") from error
-            log.warning("%s: cannot poll: %r", self.consumer.name, error)
+                raise RuntimeError(f"the role may not poll the inbox in the schema {self.policy.schema!r}") from error
+            log.warning("%s: cannot poll: %r", self.policy.name, error)
             return None
 
     def accept_leases(self) -> None:
@@ -267,10 +267,8 @@ class Workers:
             raise Cancelled
 
     async def hold_name(self) -> None:
-        consumer = self.consumer
-        async with consumer._transaction(consumer._deadline(), is_local=True) as transaction:
-            [[database]] = await consumer._query(transaction, DATABASE, {})
-        names.hold(self.is_stopping, Name(database, consumer.schema, consumer.name), unwrap_bulk(consumer.handle))
+        name = Name(await self.processor.inbox.identify_database(), self.policy.schema, self.policy.name)
+        names.hold(self.is_stopping, name, unwrap_bulk(self.policy.handle))
         self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Job], flow: Flow) -> None:
@@ -279,7 +277,7 @@ class Workers:
         If a poll hangs for half a lease, the suspect is given back, because an expired lease would count as a crash. If the
         suspect's own handler hangs, the others may poll again after one lease.
         """
-        polled_at, lease = time.monotonic(), self.consumer.lease.total_seconds()
+        polled_at, lease = time.monotonic(), self.policy.lease.total_seconds()
         try:
             while gate.has_polls() and time.monotonic() < polled_at + lease / 2 and not self.is_stopping():
                 await self.style.wait(self.stopping, GATE_SECONDS)
@@ -298,11 +296,11 @@ class Workers:
             self.wake.set()
             self.permit_wake.set()
 
-        self.workers.add(worker := WorkerState(self.consumer, can_be_cancelled=self.consumer.shutdown_timeout is not None))
+        self.workers.add(worker := WorkerState(self.policy, can_be_cancelled=self.policy.shutdown_timeout is not None))
         if flow is Flow.BACKLOG:
             self.draining.add(worker)
         contexts = contexts_of(share)
-        batches = lists_or_batches(self.consumer, self.size, share, lambda it: self.process(it.message))
+        batches = lists_or_batches(self.processor, self.size, share, lambda it: self.process(it.message))
         permit = self.permits[-1]  # it stays in the list until the task has it, so that shut_down() can release it
         task = start(self.work_on(worker, batches, permit))
         self.permits.pop()
@@ -333,7 +331,7 @@ class Workers:
             finished = [(share.todo.popleft(), "retry")]
         except Exception as error:
             run = pop_run(share.todo, share.todo.popleft())
-            self.consumer._log(run[0].message, error, "the inbox could not be told")
+            self.processor.log_failure(run[0].message, error, "the inbox could not be told")
             if is_outage(error):
                 self.leases.remember(run, share.todo, worker.has_lost_connection)
                 share.todo.clear()

@@ -1,74 +1,21 @@
-"""All that differs between the two *styles* of a consumer: threads and asyncio.
-
-The package's logic is written as coroutines for both. With threads, everything that they await blocks instead of
-suspending, so they need no event loop: finish() runs a coroutine to its end like an ordinary function. Only an
-errand suspends a coroutine, as errands.py explains.
-"""
+"""Runs the package's coroutines without an event loop: in the caller's thread, or in a pool of our own."""
 
 import _thread
-import asyncio
 import inspect
-import math
 import os
 import queue
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from .errands import THREAD_NAME, Errand
+from .style import Event, Start, Task
 
-type Task = Future[Any] | asyncio.Future[Any]  # a coroutine that runs in one of our threads, or in the event loop
-type Start = Callable[[Coroutine[Any, Any, object]], Task]
 type Queued = tuple[Future[Any], Context, Coroutine[Any, Any, object]]  # a task that waits for a thread
-
-
-class Event(Protocol):
-    """A threading.Event or an asyncio.Event."""
-
-    def is_set(self) -> bool: ...
-    def set(self) -> None: ...
-    def clear(self) -> None: ...
-
-
-class Style(Protocol):
-    def workers(self, count: int, idle_seconds: float | None = None) -> AbstractContextManager[Start]:
-        """Returns a function that starts tasks, of which `count` can run at once. Leaving the block waits for none.
-
-        A thread calls close_connections() when it ends, and when it has had no task for `idle_seconds`.
-        """
-
-    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
-        """Starts a task that the caller then waits for, or abandons.
-
-        Each slot has one reusable thread, so a caller that runs several tasks at once gives each its own slot.
-        """
-
-    def close_connections(self) -> None:
-        """Closes the database connections that a framework such as Django keeps for the current thread.
-
-        Only our own threads call it.
-        """
-
-    def event(self) -> Event: ...
-
-    def lock(self) -> AbstractAsyncContextManager[object]:
-        """Returns a mutex that its holder can keep while it waits for something else."""
-
-    async def wait(self, event: Any, seconds: float) -> None:
-        """Waits until an event from event() is set, but at most `seconds`."""
-
-    async def call(self, handle: Callable[..., object], *arguments: object) -> object:
-        """Calls a handler, and returns its result."""
-
-    def is_cancellation(self, error: BaseException) -> bool:
-        """Returns whether the error means that our own task is being cancelled.
-
-        A CancelledError alone does not show that: a handler also raises it if it awaits another task that was cancelled.
-        """
 
 
 def has_greenlets() -> bool:
@@ -204,50 +151,3 @@ class Threads:
 
     def is_cancellation(self, error: BaseException) -> bool:
         return False
-
-
-class Tasks:
-    """The style of the consumers for asyncio."""
-
-    def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[object]] = set()  # the event loop has only weak references
-
-    @contextmanager
-    def workers(self, count: int, idle_seconds: float | None = None) -> Iterator[Start]:
-        yield self.start_beside
-
-    def start_beside(self, coroutine: Coroutine[Any, Any, object], slot: int = 0) -> Task:
-        self._tasks.add(task := asyncio.create_task(coroutine))
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-    def close_connections(self) -> None:
-        pass
-
-    def event(self) -> Event:
-        return asyncio.Event()
-
-    def lock(self) -> AbstractAsyncContextManager[object]:
-        return asyncio.Lock()
-
-    async def wait(self, event: asyncio.Event, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(None if seconds == math.inf else seconds):
-                await event.wait()
-
-    async def call(self, handle: Callable[..., object], *arguments: object) -> object:
-        result = handle(*arguments)
-        if not inspect.isawaitable(result):  # it cannot have awaited its statements
-            raise TypeError(f"the handler of an AsyncConsumer must be async, but it returned {type(result).__name__}")
-        return await result
-
-    def is_cancellation(self, error: BaseException) -> bool:
-        task = asyncio.current_task()
-        return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
-
-
-async def join(style: Style, task: Task, seconds: float) -> None:
-    """Waits until the task has ended, but at most `seconds`."""
-    ended = style.event()
-    task.add_done_callback(lambda _: ended.set())
-    await style.wait(ended, seconds)
