@@ -21,8 +21,9 @@ ln -s "$root" "$folder/sequential_inbox"
 mkdir "$folder/project"
 grep '^psql ' README.md | (cd "$folder/project" && bash -e >/dev/null)
 
+# docs-sql.sh checks the statement that must fail.
 # shellcheck disable=SC2016 # the backticks are Markdown
-sed -n '/^```sql$/,/^```$/ { /^```/!p }' README.md | on_database "$DATABASE_URL" --output=/dev/null
+sed -n '/^```sql$/,/^```$/ { /^```/d; /-- => ERROR/d; p }' README.md | on_database "$DATABASE_URL" --output=/dev/null
 
 # shellcheck disable=SC2016
 stated=$(grep -oP '^It prints `\K[^`]+' README.md)

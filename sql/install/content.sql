@@ -53,7 +53,7 @@ BEGIN
             WHEN feature_not_supported OR internal_error THEN
                 RAISE WARNING 'pg_stats keeps old values of %.%', content.relation, content.name USING
                     DETAIL = format('Removing them failed: %s.', SQLERRM),
-                    HINT = 'docs/security.md#payloads says how to remove them.';
+                    HINT = 'sql/rare-repairs.md says how to remove them.';
         END;
     END LOOP;
 END $$;

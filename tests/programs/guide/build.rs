@@ -16,7 +16,7 @@ const FRONT_PAGE: &str = include_str!("../../../client/README.md");
 
 /// A file, its page, and the heading after which it is the first Rust block.
 const PROGRAMS: [(&str, &str, &str); 3] = [
-    ("readme_claim.rs", README, "## Write a consumer"),
+    ("readme_claim.rs", README, "## From Rust"),
     ("readme.rs", README, "## Add order and retries"),
     ("conditions.rs", ORDERING, "## Order by conditions"),
 ];

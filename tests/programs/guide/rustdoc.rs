@@ -22,7 +22,7 @@ mod readme {
         let database = Database::as_in_the_readme();
         database.execute(super::sql_with(
             include_str!("../../../README.md"),
-            "TABLE ledger",
+            "TABLE payment",
         ));
         let url = cluster().url_of(database.name());
         let runtime = tokio::runtime::Runtime::new()?;
@@ -31,13 +31,14 @@ mod readme {
         let deliver = || runtime.block_on(async { receive(pool.begin().await?, &message).await });
         let failures = "SELECT count(*) FROM inbox.inbox_dead_letters WHERE idempotence_id = 'e8'";
 
-        database.execute("ALTER TABLE ledger ADD CONSTRAINT closed CHECK (false)");
+        database
+            .execute("TRUNCATE payment; ALTER TABLE payment ADD CONSTRAINT closed CHECK (false)");
         deliver()?;
         assert_eq!(database.value::<i64>(failures), 1);
-        database.execute("ALTER TABLE ledger DROP CONSTRAINT closed");
+        database.execute("ALTER TABLE payment DROP CONSTRAINT closed");
         deliver()?;
         deliver()?;
-        assert_eq!(database.value::<i64>("SELECT count(*) FROM ledger"), 1);
+        assert_eq!(database.value::<i64>("SELECT count(*) FROM payment"), 1);
         assert_eq!(database.value::<i64>(failures), 0);
         Ok(())
     }

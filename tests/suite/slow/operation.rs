@@ -340,10 +340,10 @@ fn g1_it_works_in_a_database_with_another_encoding() {
     }
 }
 
-/// Follows docs/upgrading.md.
+/// Follows sql/rare-repairs.md.
 #[test]
 fn g13_the_schema_can_be_renamed() {
-    let page = include_str!("../../../docs/upgrading.md");
+    let page = include_str!("../../../sql/rare-repairs.md");
     let rename = page
         .split("```text\n")
         .find(|block| block.starts_with("ALTER SCHEMA"))

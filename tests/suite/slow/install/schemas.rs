@@ -110,7 +110,7 @@ fn g13_access_is_granted_after_the_schema_is_renamed() {
         let edition = edition.installation();
         let database = installed(edition);
         database.execute(recipe(
-            include_str!("../../../../docs/upgrading.md"),
+            include_str!("../../../../sql/rare-repairs.md"),
             "ALTER SCHEMA",
         ));
         database.execute(

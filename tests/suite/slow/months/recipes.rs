@@ -29,12 +29,12 @@ fn retirement() -> [String; 2] {
 }
 
 #[test]
-fn no_message_waits_for_the_claim_in_the_readme() {
-    let page = manual("../README.md").replace("inbox.inbox_", "inbox_");
-    let script = String::from_iter(recipes(&page, "## Write a consumer"));
+fn no_message_waits_for_the_manuals_claim_with_an_instance() {
+    let page = manual("claim-and-fail.md");
+    let script = String::from_iter(recipes(&page, "## With a type and a sequence"));
     let (until_the_work_fails, _) = script.split_once("ROLLBACK TO").unwrap();
     in_both_editions(|edition| {
-        let session = &mut edition.session(&["DROP TABLE ledger", until_the_work_fails, "COMMIT"]);
+        let session = &mut edition.session(&[until_the_work_fails, "COMMIT"]);
         session.expect("SELECT count(*) FROM inbox_claims", "1");
         // The context's other messages arrive.
         session.run(
