@@ -99,8 +99,7 @@ WITH RECURSIVE consumer (name) AS (
     WHERE c.name IS NOT NULL)
 SELECT c.name, p.paused_at
 FROM (
-    -- The clients' Kafka loops count their starts with claims under such a name, which is not a consumer.
-    SELECT c.name FROM consumer c WHERE c.name NOT LIKE '%: starts'
+    SELECT c.name FROM consumer c WHERE c.name IS NOT NULL
     UNION
     SELECT m.message_type FROM @extschema@.sequenced_message m
     WHERE m.sequence_instance_id IS NULL AND m.state <> 'SKIPPED'

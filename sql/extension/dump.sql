@@ -1,5 +1,5 @@
 -- What pg_dump saves of the extension: all tables with data. It leaves out what can be rebuilt: the filter of sealed
--- claims, and the status and cursors of housekeeping.
+-- claims, the status and cursors of housekeeping, and the starts of Kafka loops.
 
 -- pg_dump calls this as the WHERE condition of each table. It returns true, or makes the dump fail if the table got a
 -- new file after the dump's snapshot, and that file may lack rows that the dump needs. pg_dump locks the table of an
@@ -51,7 +51,7 @@ BEGIN
         SELECT ('@extschema@.' || name)::regclass
         FROM unnest('{inbox_setting, inbox_paused_consumer, sequence_type, sequence_message_type, sequence_former_type,
             sequence_instance, sequential_inbox_idempotence, sequenced_message, _inbox_load_begun,
-            sequential_inbox_load_ended}'::text[]) AS name
+            sequential_inbox_load_ended, inbox_offset_note}'::text[]) AS name
     LOOP
         PERFORM pg_extension_config_dump(dumped, format('WHERE @extschema@._inbox_check_dump(%L)', dumped)
             || CASE dumped WHEN '@extschema@.inbox_claim_ring'::regclass THEN ' AND generation > 0' ELSE '' END);

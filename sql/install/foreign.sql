@@ -26,6 +26,7 @@ BEGIN
         ELSE installed < CASE
             WHEN o.name IN ('sequential_inbox_load_ended', 'inbox_type') THEN '{0,19}'
             WHEN o.identity ~ 'inbox_receive.*,text[)]' THEN '{0,19}'
+            WHEN o.name ~ '^inbox_(offset_note|note_offsets|start_reading|check_replay|allow_replay)' THEN '{0,19}'
             WHEN o.name = 'inbox_skipped_messages' OR o.identity ~ 'inbox_skip[(]bigint,' THEN '{0,18}'
             WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'
             WHEN o.name ~ '^inbox_(take|put|done|poll|record_failure|fail_attempt|receive_batch|reset|run_housekeeping)'

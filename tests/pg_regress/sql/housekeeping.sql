@@ -116,22 +116,5 @@ SELECT inbox_declare_sequence('kept', '1 day', '[{"type": "k1"}]', expiry_grace 
 CALL let_time_pass('25 hours');
 SELECT h.* FROM generate_series(1, 3) AS n, inbox_housekeeping(2 + 0 * n) AS h (closed, expired, removed, rotated, more);
 
--- The claims with which a Kafka loop counts its starts need only consumer access, are not listed as a consumer, and expire.
-CREATE ROLE regress_starts;
-SELECT FROM inbox_grant('regress_starts', 'consumer');
-SET ROLE regress_starts;
-SELECT inbox_claim(name, 'group t-0@7 1'), inbox_claim(name, 'group t-0@7 1') FROM unnest('{"kafka: starts", kafka}'::text[]) AS name;
-RESET ROLE;
-SELECT name FROM inbox_consumers WHERE name ^@ 'kafka';
-CALL let_time_pass('30 days');
-SELECT rotated FROM inbox_housekeeping();
-CALL let_time_pass('30 days');
-SELECT rotated FROM inbox_housekeeping();
-CALL let_time_pass('30 days');
-SELECT rotated FROM inbox_housekeeping();
-SELECT count(*) FROM inbox_claims WHERE id1 = 'kafka: starts';
-DROP OWNED BY regress_starts;
-DROP ROLE regress_starts;
-
 DROP PROCEDURE let_time_pass, claim_daily, note_changes;
 SELECT * FROM inbox_check();

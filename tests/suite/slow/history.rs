@@ -58,11 +58,15 @@ const LIVE: &str = "
         inbox_put('order', 'ready', 'ready', 'x', 'placed'), inbox_put('order', 'waits', 'waits', 'x', 'paid'),
         inbox_record_failure('order', 'dead', 'dead', 'x', type => 'placed', max_attempts => 1),
         inbox_put('account', 'gap', 'gap', 'x', NULL, 2), inbox_put('account', 'ready', 'ready', 'x', NULL, 1);
+    SELECT inbox_note_offsets('order', '{t-0@10}');
+    UPDATE inbox_offset_note SET is_expired = true;
     UPDATE sequenced_message SET created_at = created_at - interval '2 hours' WHERE idempotence_id = 'gap'";
 
 const CALLS: &[&str] = &[
+    "inbox_allow_replay('order')",
     "inbox_annotate('order', 'tidy', '{}')",
     "inbox_check()",
+    "inbox_check_replay('order', '{t-0@1, t-0@2}', '{1, 1}', '{tidy, new}', '{tidy, new}', '{placed, placed}')",
     "inbox_claim('placed', 'new', inbox_sequence('order', 'new'))",
     "inbox_claim_batch('plain', '{new, known}')",
     "inbox_close(inbox_sequence('order', 'waits'))",
@@ -85,6 +89,7 @@ const CALLS: &[&str] = &[
     "inbox_lookup('order', 'tidy'), inbox_lookup('account', 'unknown')",
     "inbox_metrics()",
     "inbox_next(consumers => '{order, account, plain}')",
+    "inbox_note_offsets('order', '{t-0@20}')",
     "inbox_pause('order'), inbox_pause('unknown')",
     "inbox_poll('order'), inbox_poll('account')",
     "inbox_postpone('order', 'new', 'new', 'x', '1 s', 'placed')",
@@ -99,6 +104,7 @@ const CALLS: &[&str] = &[
     "inbox_retry(stored('dead'))",
     "inbox_skip(stored('dead'))",
     "inbox_skip_gap(inbox_sequence('account', 'gap'))",
+    "inbox_start_reading('order', 'group', 'reader', '{t-0@1}', '{1}')",
     "inbox_take('order', 'new', 'waits', 'x', 'placed'), inbox_done()",
     "inbox_take('account', 'new', 'gap', 'x', NULL, 1), inbox_done()",
     "inbox_take_batch('order', '{a, b}', '{new, tidy}', '{x, x}', '{placed, reviewed}'), inbox_done()",
