@@ -5,6 +5,7 @@ import { wrongType } from "./inbox/errors.js";
 import { inform, warn } from "./inbox/log.js";
 import { after, clearTimeout } from "./inbox/time.js";
 import { loadLibrary } from "./kafka/library.js";
+import { Notes } from "./kafka/notes.js";
 import { Offsets } from "./kafka/offsets.js";
 import { Polls } from "./kafka/polls.js";
 import { Reader } from "./kafka/reader.js";
@@ -37,8 +38,8 @@ export interface ConsumeOptions {
  * with the `isolation` "serializable", and if a subclass overrides processBatch().
  *
  * The call survives outages of the database and of Kafka. It resolves after the stop, and rejects with a fatal error of
- * Kafka, with an error of work(), or if a record has a context but the consumer has no sequence. Either way, the running
- * handlers finish first, for at most `shutdownTimeoutMs`.
+ * Kafka, with an error of work(), if a record has a context but the consumer has no sequence, or at a record whose id the
+ * inbox has forgotten. Either way, the running handlers finish first, for at most `shutdownTimeoutMs`.
  */
 export async function consume(
   consumer: Consumer,
@@ -51,22 +52,23 @@ export async function consume(
   if (typeof finishOnStop !== "boolean") throw wrongType("finishOnStop", "a boolean", finishOnStop);
   checkTopics(topics);
   const checked = checkedOptions(options);
-  const { settings } = internalsOf(consumer);
+  const { settings, inbox, loops, storedSuspects } = internalsOf(consumer);
   const library = await loadLibrary();
 
-  // At the stop, the loop reads no more. At the halt, it also starts no further message.
-  const stop = new AbortController();
-  const halt = finishOnStop ? new AbortController() : stop;
+  // At the stop, the loop reads no more. At the halt, it also starts no further message of Kafka. After an error or the
+  // shutdown timeout, which abort `end`, it starts no message at all.
+  const [stop, end] = [new AbortController(), new AbortController()];
+  const halt = finishOnStop ? end : stop;
   const offsets = new Offsets();
   const errors: unknown[] = [];
   const fail = (error: unknown): void => {
     errors.push(error);
-    halt.abort();
+    end.abort();
     stop.abort();
   };
   const polls = new Polls(consumer, identify, offsets, { group: String(checked.groupId), halt: halt.signal, fail });
   const cancel = (): void => {
-    halt.abort();
+    end.abort();
     polls.cancel();
   };
   const reader = new Reader(library, checked, topics, polls, settings, fail);
@@ -78,12 +80,17 @@ export async function consume(
   const unlisten = onAbort(given.stop, () => stop.abort());
   if (given.stop.aborted) stop.abort();
 
+  const canRead = (): boolean => reader.canRead && !stop.signal.aborted;
+  loops.add(canRead);
+  const notes = new Notes(inbox, settings, () => polls.reached);
   const working = consumer.work(settings.concurrency, stop.signal).catch(fail);
-  await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail)]);
-  if (finishOnStop && polls.hasStored && !(await finishStored(consumer, halt.signal).catch(fail))) {
-    warn(settings, "finishOnStop could not finish the stored records, and leaves them to the next run");
+  await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail).then(() => notes.end())]);
+  if (storedSuspects.size > 0 && (finishOnStop || !polls.readsOn)) {
+    if (await finishStored(consumer, end.signal).catch(fail)) storedSuspects.clear();
+    else if (finishOnStop) warn(settings, "finishOnStop could not finish the stored records, and leaves them to the next run");
   }
-  halt.abort(); // a task may still be waiting for a permit
+  end.abort(); // a task may still be waiting for a permit
+  loops.delete(canRead);
   clearTimeout(timer);
   unlisten();
   given.unlisten();

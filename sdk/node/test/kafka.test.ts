@@ -170,7 +170,8 @@ test("an identify without a result makes no dead letter", async () => {
 
 test("after the stop, a poll finishes, but is not repeated", async () => {
   assert.equal(await pollsOf(billing(book)).deliver([record(0, "{}", "m")], AbortSignal.abort()), true);
-  assert.equal(await pollsOf(billing(book, { schema: "missing" })).deliver([record(1, "{}", "n")], AbortSignal.abort()), false);
+  const failing = Object.assign(billing(book), { processBatch: () => Promise.reject(new Error("an outage")) });
+  assert.equal(await pollsOf(failing).deliver([record(1, "{}", "n")], AbortSignal.abort()), false);
 });
 
 test("a cancelled poll is not acknowledged and uses no attempt, and the consumer stays usable", async () => {

@@ -1,6 +1,6 @@
 // The SQL calls of one consumer.
 
-import { escapeIdentifier, escapeLiteral } from "pg";
+import { escapeIdentifier, escapeLiteral, type QueryResultRow } from "pg";
 import { DEADLINE_MS, Patience } from "./deadlines.js";
 import { decisionOf, Permanent } from "./decisions.js";
 import { describe, sqlstateOf } from "./errors.js";
@@ -9,7 +9,7 @@ import { booleansOf, isTrue } from "./parsers.js";
 import { handOut } from "./payloads.js";
 import { escapeNonAscii, replaceInvalid, storedKey, validText } from "./text.js";
 import { interval, now } from "./time.js";
-import { isLoss, noteOutdatedLibrary, Transaction, type Database, type Modes } from "./transaction.js";
+import { isLoss, isOutage, noteOutdatedLibrary, Transaction, type Database, type Modes } from "./transaction.js";
 import { runWithin, type Within } from "./within.js";
 
 /** The options of a consumer that its calls pass to the inbox. */
@@ -24,6 +24,18 @@ interface Settings {
 type Recorded = "retry" | "dead_letter" | "ignored";
 type PolledRow = Record<"attempts" | "alone" | "messageId", string>
   & Record<"id" | "context" | "payload" | "payloadText" | "type" | "position" | "messageKey" | "headers", string | null>;
+
+/** A record's header `kafka_record`, and its timestamp in milliseconds since 1970. */
+export interface Position {
+  readonly record: string;
+  readonly timestamp: string;
+}
+
+/** The consumer may have forgotten the id of a record with a lower offset and an earlier timestamp than these. */
+export interface Limits {
+  readonly checkBelow: bigint;
+  readonly checkBefore: bigint;
+}
 
 const PUT_REPEATS = 20;
 const PUT_REPEAT_MS = 30_000;
@@ -118,18 +130,22 @@ export class Inbox {
     }
   }
 
-  /**
-   * Returns for each id whether it had been counted twice before under this name. The counts are two claims, so they
-   * expire by themselves.
-   */
-  async countTwice(consumer: string, ids: string[]): Promise<boolean[]> {
-    const claim = (count: number): string => `${this.#qualified("inbox_claim")}($1::text, id || ' ${count}')`;
-    const sql = `
-      SELECT (CASE WHEN ${claim(1)} THEN false ELSE NOT ${claim(2)} END)::text AS result
-      FROM unnest($2::text[]) AS id`;
-    const transaction = await this.connect();
-    const rows = await transaction.run(() => transaction.query(sql, [consumer, ids]), { ...RECORDING, isLocal: true });
-    return rows.map((it) => isTrue(it.result));
+  /** Returns for each record how many readers have started at it, and the limits of its partition. */
+  async startReading(group: string, reader: string, firsts: Position[]): Promise<{ starts: number; limits: Limits }[]> {
+    const columns = "starts::text, check_below::text, check_before::text";
+    const rows = await this.#callForLoop(columns, "inbox_start_reading", { group_id: storedKey(group), reader, ...arraysOf(firsts) });
+    return rows.map((it) => ({ starts: Number(it.starts), limits: { checkBelow: BigInt(it.check_below), checkBefore: BigInt(it.check_before) } }));
+  }
+
+  /** Returns the text of the error for the first record that the consumer has read before, and forgotten. */
+  async checkReplay(old: (Position & { message: Message })[]): Promise<string | undefined> {
+    const [ids, contexts, types] = (["id", "context", "type"] as const).map((field) => old.map((it) => it.message[field]));
+    const [row] = await this.#callForLoop("result", "inbox_check_replay", { ...arraysOf(old), ids, contexts, types });
+    return row?.result ?? undefined;
+  }
+
+  async noteOffsets(nextRecords: string[]): Promise<void> {
+    await this.#callForLoop("", "inbox_note_offsets", { next_records: nextRecords });
   }
 
   /**
@@ -190,6 +206,14 @@ export class Inbox {
     return transaction.run(() => this.#call<Recorded>(transaction, name, args), RECORDING);
   }
 
+  /** No standby needs a start or a note, so the COMMIT waits for none. */
+  async #callForLoop(columns: string, name: string, args: Arguments): Promise<QueryResultRow[]> {
+    const transaction = await this.connect();
+    const sql = `SELECT ${columns} FROM ${this.#callOf(name, args)} AS result`;
+    const query = (ms: number): Promise<QueryResultRow[]> => transaction.query(sql, this.#valuesOf(args), ms);
+    return transaction.run(() => this.#calls.within(this.#settings.leaseMs, query), { ...RECORDING, isLocal: true });
+  }
+
   /** Calls a function of the inbox that can wait for another handler's lock, and therefore has the long deadline. */
   #call<T extends string>(transaction: Transaction, name: string, args: Arguments): Promise<T> {
     return this.#calls.within(this.#settings.leaseMs, (ms) => this.#callWithin<T>(transaction, name, args, ms));
@@ -201,8 +225,12 @@ export class Inbox {
   }
 
   #textOf(name: string, args: Arguments): string {
+    return `SELECT ${this.#callOf(name, args)}::text AS result`;
+  }
+
+  #callOf(name: string, args: Arguments): string {
     const placeholders = ["consumer", ...Object.keys(args)].map((key, index) => `"${key}" => $${index + 1}`);
-    return `SELECT ${this.#qualified(name)}(${placeholders.join(", ")})::text AS result`;
+    return `${this.#qualified(name)}(${placeholders.join(", ")})`;
   }
 
   #valuesOf(args: Arguments): unknown[] {
@@ -212,6 +240,17 @@ export class Inbox {
   #qualified(name: string): string {
     return `${this.#quotedSchema}.${name}`;
   }
+}
+
+/** Returns the error with which the workers or the Kafka loop must end, if no repeat of their own call can help. */
+export function setUpError(error: unknown, action: "poll" | "use"): Error | undefined {
+  const sqlstate = isOutage(error) ? undefined : sqlstateOf(error); // a refused login has 42501 too
+  if (sqlstate === "3F000" || sqlstate === "42883") return new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
+  return sqlstate === "42501" ? new Error(`the role may not ${action} the inbox: ${error}`, { cause: error }) : undefined;
+}
+
+function arraysOf(positions: Position[]): Arguments {
+  return { records: positions.map((it) => it.record), timestamps: positions.map((it) => it.timestamp) };
 }
 
 function messageOf(row: PolledRow): Message {

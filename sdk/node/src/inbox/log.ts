@@ -68,21 +68,22 @@ interface LevelledLogger {
 }
 
 /**
- * Logs the text of an error at the debug level. A logger gets it only if it says that this level is on, because the text
- * can quote the payload, and `console` would always print it. Otherwise NODE_DEBUG=sequential-inbox turns it on.
+ * A logger gets the line only if it says that its debug level is on, because the line can quote a payload, and `console`
+ * would always print it. Otherwise NODE_DEBUG=sequential-inbox turns it on.
  */
-export function debugFailure({ name, logger: given }: LogSettings, messages: Message[], error: unknown): void {
-  const line = (): string => {
-    const others = messages.length > 1 ? ` and ${messages.length - 1} more` : "";
-    return `${name}: message ${JSON.stringify(messages[0]?.id)}${others} failed: ${textWithCauses(error)}`;
-  };
+export function debug({ name, logger: given }: LogSettings, line: () => string): void {
   const logger = given as LevelledLogger;
   try {
-    if (logger.isLevelEnabled?.("debug")) logger.debug?.(line());
-    else if (nodeDebug.enabled) nodeDebug("%s", line());
+    if (logger.isLevelEnabled?.("debug")) logger.debug?.(`${name}: ${line()}`);
+    else if (nodeDebug.enabled) nodeDebug("%s: %s", name, line());
   } catch {
     // A message must not fail because of its log.
   }
+}
+
+export function debugFailure(settings: LogSettings, messages: Message[], error: unknown): void {
+  const others = messages.length > 1 ? ` and ${messages.length - 1} more` : "";
+  debug(settings, () => `message ${JSON.stringify(messages[0]?.id)}${others} failed: ${textWithCauses(error)}`);
 }
 
 const listeningPools = new WeakSet<Pool>();

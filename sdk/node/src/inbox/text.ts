@@ -30,11 +30,6 @@ export function escapeNonAscii(text: string): string {
   return text.replace(/[^ -~\n]/gu, (it) => `\\u{${it.codePointAt(0)?.toString(16)}}`);
 }
 
-/** Cuts a text to so many bytes of UTF-8, between two characters. */
-export function shortened(text: string, maxBytes: number): string {
-  return text.slice(0, new TextEncoder().encodeInto(text, new Uint8Array(maxBytes)).read);
-}
-
 /** UTF-8, except that a lone surrogate keeps its three bytes. Buffer.from() would replace it. */
 export function bytesOf(text: string): Buffer {
   if (text.search(INVALID) < 0) return Buffer.from(text);

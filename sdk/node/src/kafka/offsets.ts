@@ -23,8 +23,12 @@ export interface Offset extends Place {
   readonly leaderEpoch: number;
 }
 
+/** Is the same for the records that are read in one go: from an assignment or a jump backwards until the next. */
+export type Stint = object;
+
 export interface Ticket {
   readonly of: Partition;
+  readonly stint: Stint;
   readonly era: number;
   readonly offset: bigint;
   readonly leaderEpoch: number;
@@ -35,6 +39,7 @@ class Partition {
   readonly place: Place;
   /** In the order of reading, from the oldest unfinished one on. */
   readonly tickets: Ticket[] = [];
+  stint: Stint = {};
   era = 0;
   /** The inbox has all records before this offset. */
   reached: { offset: bigint; leaderEpoch: number } | undefined;
@@ -53,6 +58,7 @@ class Partition {
 
   beginEra(): void {
     this.era++;
+    this.stint = {};
     this.reached = undefined;
     this.lowestDue = this.known = 0n;
   }
@@ -81,6 +87,7 @@ export class Offsets {
   assign(place: Place, start: bigint): void {
     const partition = this.#partitionAt(place);
     if (partition.isLost || start < partition.known) partition.beginEra();
+    partition.stint = {};
     partition.isAssigned = true;
     partition.isLost = false;
     partition.lowestDue = partition.known = partition.nextToRead = start;
@@ -107,7 +114,7 @@ export class Offsets {
     const partition = this.#partitionAt(record);
     if (offset < partition.nextToRead) partition.beginEra();
     partition.nextToRead = offset + 1n;
-    const ticket = { of: partition, era: partition.era, offset, leaderEpoch, isFinished: false };
+    const ticket = { of: partition, stint: partition.stint, era: partition.era, offset, leaderEpoch, isFinished: false };
     if (partition.tickets.push(ticket) === 1) this.#advance(partition);
     this.#unfinished++;
     return ticket;
@@ -137,6 +144,11 @@ export class Offsets {
   due(): Offset[] {
     return this.#partitions.flatMap(({ place, isAssigned, reached, lowestDue }) =>
       (isAssigned && reached && reached.offset >= lowestDue ? [{ ...place, ...reached }] : []));
+  }
+
+  /** Returns how far the inbox has the records of each partition, also if that was revoked since. */
+  reached(): Offset[] {
+    return this.#partitions.flatMap(({ place, isLost, reached }) => (reached && !isLost ? [{ ...place, ...reached }] : []));
   }
 
   noteCommitted(committed: Offset): void {

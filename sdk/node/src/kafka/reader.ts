@@ -12,9 +12,10 @@ import type { Settings } from "../processing/policy.js";
 import { onAbort, pause, unlessAborted } from "../processing/signals.js";
 import { assignerFor } from "./assigner.js";
 import { RecordBuffer, type Fetched } from "./buffer.js";
-import { connectionAdviceFor, isFatal, isFenced, textOf } from "./errors.js";
+import { connectionAdviceFor, isExpulsion, isFatal, isFenced, textOf } from "./errors.js";
 import { Commits } from "./group.js";
 import { Internals, onFailedHeartbeat, onFailedLookup, onLostOffset, type Library, type Stream } from "./library.js";
+import { Membership } from "./membership.js";
 import type { Offsets } from "./offsets.js";
 import type { Polls } from "./polls.js";
 import { pollSize, type CheckedOptions } from "./settings.js";
@@ -44,6 +45,7 @@ export class Reader {
   readonly #onFatal: (error: unknown) => void;
   readonly #offsets: Offsets;
   readonly #commits: Commits;
+  readonly #membership: Membership;
   readonly #readable = new Bell();
   #stream: Stream | undefined;
   #buffer: RecordBuffer | undefined;
@@ -77,6 +79,7 @@ export class Reader {
     this.#onFatal = onFatal;
     this.#offsets = polls.offsets;
     this.#commits = new Commits(kafka, this.#internals, polls.offsets, this.#topics, settings);
+    this.#membership = new Membership(kafka, "sessionTimeout" in options ? options.sessionTimeout : undefined);
     kafka.on("error", this.#onError);
     for (const event of ["client:broker:connect", "client:broker:disconnect"] as const) {
       kafka.on(event, ({ broker }: Kafka.ConnectionPoolEventPayload) => (this.#lastAddress = `${broker.host}:${broker.port}`));
@@ -98,12 +101,19 @@ export class Reader {
     });
   }
 
+  get canRead(): boolean {
+    return this.#membership.isIntact && !this.#polls.isRepeatingCheck;
+  }
+
   /** At `stop`, it reads no more. At `halt`, it also starts no further message. */
   async run(stop: AbortSignal, halt: AbortSignal): Promise<void> {
     const listeners = [
       onAbort(stop, () => this.#endReading()),
       onAbort(halt, () => this.#interrupt()),
-      onFailedHeartbeat(this.#library, this.#kafka, (error) => isFenced(error) && this.#warnOfFence()),
+      onFailedHeartbeat(this.#library, this.#kafka, (error) => {
+        if (isFenced(error) || isExpulsion(error)) this.#membership.lose();
+        if (isFenced(error)) this.#warnOfFence();
+      }),
       onFailedLookup(this.#library, this.#kafka, this.#onError),
       onLostOffset(this.#library, this.#kafka, (topicId, partition) => {
         const place = `${this.#topics.nameOf(topicId)}-${partition}`;

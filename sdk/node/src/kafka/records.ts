@@ -115,7 +115,7 @@ function unidentified({ context, type, payload, messageKey, headers: given }: Me
 /** In milliseconds since 1970. Kafka has -1 for a record without a timestamp. */
 export const timestampOf = ({ timestamp }: KafkaRecord): string | undefined => (timestamp >= 0n ? String(timestamp) : undefined);
 
-export const placeOf = ({ topic, partition, offset }: KafkaRecord): string => `${topic}-${partition}@${offset}`;
+export const placeOf = ({ topic, partition, offset }: Pick<KafkaRecord, "topic" | "partition" | "offset">): string => `${topic}-${partition}@${offset}`;
 
 /**
  * Of two headers with one name, the last counts. Without an id, the message becomes a dead letter.

@@ -1,82 +1,97 @@
-// Ends a loop of crashes that a record causes.
+// Tells the inbox where the loop starts to read a partition, and applies the two things that the inbox answers (K3):
 //
-// The inbox counts crashes only for stored messages, and Kafka redelivers a record for ever. So the loop counts how often
-// a process has begun to read a partition at the same record. From the third start on, it stores that partition's records
-// instead of running them, and the workers find the one that is to blame (W20).
-//
-// Behind the first record, thousands can follow that have already run. The loop therefore goes on storing up to the end of
-// the first poll that has a new message. If the culprit comes later still, each further start gets a poll closer to it.
+// - **How many loops have started at this record.** The inbox counts crashes only for stored messages, and Kafka redelivers
+//   a record for ever. From the third start on, the partition's messages are suspects, until one of them turns out to be
+//   new. Thousands before it can have run already. If the culprit comes later still, each further start gets closer to it.
+// - **Which records the consumer has read so long ago that it may have forgotten their ids.** Only those need a check.
 
+import { randomUUID } from "node:crypto";
 import type { Message as KafkaRecord } from "@platformatic/kafka" with { "resolution-mode": "import" };
+import type { Inbox, Limits, Position } from "../inbox/inbox.js";
 import { warn } from "../inbox/log.js";
-import { shortened, storedKey } from "../inbox/text.js";
-import { waitAtMost } from "../inbox/time.js";
+import { checkedMessage, type Delivery } from "../inbox/message.js";
+import type { Mark } from "../processing/job.js";
 import type { Settings } from "../processing/policy.js";
-import { unlessAborted } from "../processing/signals.js";
+import type { Fetched } from "./buffer.js";
 import { keyOf } from "./library.js";
+import type { Place, Stint, Ticket } from "./offsets.js";
 import { placeOf, timestampOf } from "./records.js";
 
-const SUFFIX = ": starts";
-/** The limit of a consumer's name. An id can have twice as many bytes, which leaves room for the record. */
-const MAX_NAME_BYTES = 512;
-/** In an outage, the records wait only this long for their count. */
-const COUNT_MS = 5000;
+const SUSPECT_FROM_START = 3;
 
-/** Returns for each id whether it had been counted twice before. */
-type CountTwice = (consumer: string, ids: string[]) => Promise<boolean[]>;
+interface Start extends Limits {
+  /** What the partition's messages get while they are suspects. */
+  mark?: Mark | undefined;
+}
 
-const partitionOf = ({ topic, partition }: KafkaRecord): string => keyOf(topic, partition);
+const positionOf = (record: KafkaRecord): Position => ({ record: placeOf(record), timestamp: timestampOf(record) ?? "0" });
 
 export class Starts {
+  readonly #inbox: Inbox;
   readonly #settings: Settings;
   readonly #group: string;
-  readonly #countTwice: CountTwice;
-  /** The partitions that this loop has read. */
-  readonly #counted = new Set<string>();
-  readonly #storing = new Set<string>();
-  /** Those of #storing that have had a new message in this poll. */
-  readonly #ending = new Set<string>();
-  /** Whether the loop has stored a new message instead of running it. */
-  hasStored = false;
+  readonly #storedSuspects: Set<string>;
+  /** Lets the inbox count this loop only once at a record. */
+  readonly #reader = randomUUID();
+  readonly #starts = new WeakMap<Stint, Start>();
+  /** The last start of each partition. */
+  readonly #latest = new Map<string, Start>();
 
-  constructor(settings: Settings, group: string, countTwice: CountTwice) {
+  /** The key of each new suspect goes into `storedSuspects`. */
+  constructor(inbox: Inbox, settings: Settings, group: string, storedSuspects: Set<string>) {
+    this.#inbox = inbox;
     this.#settings = settings;
-    this.#group = shortened(storedKey(group), MAX_NAME_BYTES);
-    this.#countTwice = countTwice;
+    this.#group = group;
+    this.#storedSuspects = storedSuspects;
   }
 
-  /** Counts a start for each partition that this loop has not read before. Never rejects. */
-  async count(records: KafkaRecord[], giveUp: AbortSignal): Promise<void> {
-    const firsts: KafkaRecord[] = [];
-    for (const record of records) {
-      if (!this.#counted.has(partitionOf(record))) firsts.push(record);
-      this.#counted.add(partitionOf(record));
+  hasStarted({ topic, partition }: Place): boolean {
+    return this.#latest.has(keyOf(topic, partition));
+  }
+
+  /**
+   * Must resolve before these records run, and can be repeated. Returns the text of the error with which the loop must end,
+   * if one of them is forgotten. It sends no statement for ordinary records.
+   */
+  async check(records: Fetched[], messages: Delivery[]): Promise<string | undefined> {
+    if (this.#settings.testPool) return undefined;
+    await this.#start(records);
+    const old = records.flatMap((it, index) => (this.#isOld(it) ? { ...positionOf(it.record), message: checkedMessage(messages[index]!, false) } : []));
+    return old.length > 0 ? this.#inbox.checkReplay(old) : undefined;
+  }
+
+  markOf({ stint }: Ticket): Mark | undefined {
+    return this.#starts.get(stint)?.mark;
+  }
+
+  async #start(records: Fetched[]): Promise<void> {
+    const firsts = new Map<Stint, KafkaRecord>();
+    for (const { record, ticket } of records) if (!this.#starts.has(ticket.stint)) firsts.getOrInsert(ticket.stint, record);
+    if (firsts.size === 0) return;
+    const answers = await this.#inbox.startReading(this.#group, this.#reader, [...firsts.values()].map(positionOf));
+    for (const [index, [stint, record]] of [...firsts].entries()) {
+      const { starts, limits } = answers[index]!;
+      const [start, partition]: [Start, string] = [limits, keyOf(record.topic, record.partition)];
+      if (starts >= SUSPECT_FROM_START) start.mark = this.#newMark(start);
+      if (start.mark && !this.#latest.get(partition)?.mark) {
+        warn(this.#settings, `this is the third start at the record ${placeOf(record)}, so the next records are stored in case one crashes the process`);
+      }
+      this.#starts.set(stint, start);
+      this.#latest.set(partition, start);
     }
-    if (firsts.length === 0 || this.#settings.testPool || giveUp.aborted) return;
-    const name = shortened(storedKey(this.#settings.name), MAX_NAME_BYTES - SUFFIX.length) + SUFFIX;
-    // The timestamp tells a record from the one at its offset in an earlier topic with this name.
-    const ids = firsts.map((it) => `${this.#group} ${placeOf(it)} ${timestampOf(it) ?? ""}`);
-    // After an error, the records themselves will meet it again, and report it.
-    const counting = this.#countTwice(name, ids).catch((): boolean[] => []);
-    const areThird = (await unlessAborted(giveUp, waitAtMost(COUNT_MS, counting))) ? await counting : [];
-    for (const record of firsts.filter((_, index) => areThird[index])) {
-      this.#storing.add(partitionOf(record));
-      warn(this.#settings, `this is the third start at the record ${placeOf(record)}, so the next records are stored in case one crashes the process`);
-    }
   }
 
-  /** Returns the record's partition if its records must be stored. */
-  suspectPartition(record: KafkaRecord): string | undefined {
-    return this.#storing.size > 0 && this.#storing.has(partitionOf(record)) ? partitionOf(record) : undefined;
+  #newMark(start: Start): Mark {
+    return {
+      noteStored: (key) => {
+        start.mark = undefined;
+        this.#storedSuspects.add(key);
+      },
+    };
   }
 
-  noteNewMessage(partition: string): void {
-    this.#ending.add(partition);
-    this.hasStored = true;
-  }
-
-  endPoll(): void {
-    for (const partition of this.#ending) this.#storing.delete(partition);
-    this.#ending.clear();
+  #isOld({ record, ticket }: Fetched): boolean {
+    const { checkBelow, checkBefore } = this.#starts.get(ticket.stint)!;
+    return record.offset < checkBelow && BigInt(timestampOf(record) ?? 0) < checkBefore;
   }
 }

@@ -34,6 +34,13 @@ export interface Job {
   hasConflicted?: boolean;
   /** Its handler has asked for this level in vain, so it is repeated at that level. */
   isolation?: Isolation;
+  /** The Kafka loop suspects it of crashing the process: see suspects.ts. */
+  mark?: Mark | undefined;
+}
+
+export interface Mark {
+  /** The job with this key was new, and is now stored. */
+  noteStored(key: string): void;
 }
 
 /** The search for the bad message of a failed list. All jobs of that list share it. */

@@ -35,6 +35,8 @@ export const MIN_DELAY_MS = 100;
  */
 const SLOW_HANDLER_MS = 18;
 const SLOW_HANDLER = new Error(`a handler that took ${SLOW_HANDLER_MS} ms or more`);
+/** Rolls a transaction back that has taken a suspect of the Kafka loop. It is no failure. */
+const MUST_STORE = new Error("the messages are stored instead");
 /** Limits the size of #losses. If another process finishes one of its messages, nothing removes that entry. */
 const MAX_LOSSES = 10_000;
 
@@ -142,7 +144,20 @@ export class Processor {
     return length >= (this.#settings.isBulk ? 2 : MIN_BATCH) ? length : 1;
   }
 
-  async fail(job: Job, error: unknown, lost?: Error): Promise<Outcome> {
+  /** Returns whether it has stored a valid message that is new. An invalid one becomes a dead letter. */
+  async store(job: Job): Promise<boolean> {
+    try {
+      const isNew = await this.inbox.put(job.args);
+      if (isNew) job.mark?.noteStored(job.key);
+      return isNew;
+    } catch (error) {
+      if (!mayBeInvalid(error)) throw error;
+      await this.#fail(job, error);
+      return false;
+    }
+  }
+
+  async #fail(job: Job, error: unknown, lost?: Error): Promise<Outcome> {
     const recorded = await this.inbox.recordFailure(job.args, error, lost);
     return this.#logged(job, error, recorded === "ignored" ? "not_taken" : recorded);
   }
@@ -154,12 +169,14 @@ export class Processor {
     try {
       return await this.#transact([job], connected, async (transaction) => {
         if (!(await this.inbox.take(transaction, job.args))) return "not_taken";
+        if (job.mark) throw MUST_STORE;
         taken = transaction;
         await this.#finish(transaction, [await this.#handle(transaction, [job])]);
         return "processed";
       });
     } catch (error) {
       if (this.#cancellation) throw this.#cancellation;
+      if (error === MUST_STORE) return this.store(job).then(() => "not_taken");
       if (raiseIsolation([job], error)) return this.#processAlone(job, span);
       if (taken && !isBlameless(error, true)) this.#lists.afterFailure();
       const decision = decisionOf(error);
@@ -172,7 +189,7 @@ export class Processor {
       // asked, if a hook of the pool has already run a query, and that is the handler's failure.
       if (!taken && !job.isPolled && !job.isolation && !mayBeInvalid(error)) throw error;
       const lost = taken?.lost;
-      return this.fail(job, error, lost).catch((refusal) => {
+      return this.#fail(job, error, lost).catch((refusal) => {
         if (this.#losses.size === MAX_LOSSES) this.#losses.clear();
         if (lost) this.#losses.set(job.key, losses + 1);
         throw refusal;
@@ -192,8 +209,10 @@ export class Processor {
     try {
       const areTaken = await this.#transact(jobs, connected, async (transaction, [before]) => {
         const results = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
+        const taken = jobs.filter((_, index) => results[index]);
+        if (taken.some((it) => it.mark)) throw MUST_STORE;
         const loans: Loan[] = [];
-        for (const job of jobs.filter((_, index) => results[index])) {
+        for (const job of taken) {
           const span = this.#newSpan(job);
           spans.set((running = job), span);
           const began = now();
@@ -213,6 +232,7 @@ export class Processor {
     } catch (error) {
       for (const span of spans.values()) span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
+      if (error === MUST_STORE) return this.#storeAll(jobs);
       debugFailure(this.#settings, (running ? [running] : jobs).map((it) => it.message), error);
       if (running) raiseIsolation([running], error);
       this.#size.afterFailedBatch(generation, now() - start, running ? jobs.indexOf(running) + 1 : jobs.length);
@@ -233,6 +253,7 @@ export class Processor {
     const takeAndHandle = async (transaction: Transaction): Promise<Outcome[]> => {
       const areTaken = await this.inbox.takeBatch(transaction, jobs.map((it) => it.args));
       taken = jobs.filter((_, index) => areTaken[index]);
+      if (taken.some((it) => it.mark)) throw MUST_STORE;
       if (taken.length > 0) await this.#finish(transaction, [await this.#handle(transaction, taken)]);
       return areTaken.map((it) => (it ? "processed" : "not_taken"));
     };
@@ -244,6 +265,7 @@ export class Processor {
     } catch (error) {
       span.end("repeated");
       if (this.#cancellation) throw this.#cancellation;
+      if (error === MUST_STORE) return this.#storeAll(jobs);
       debugFailure(this.#settings, jobs.map((it) => it.message), error);
       if (raiseIsolation(jobs, error)) return this.#processList(jobs);
       for (const job of jobs) {
@@ -254,6 +276,26 @@ export class Processor {
       else splitAfterFailure(jobs, error);
       return [];
     }
+  }
+
+  /**
+   * Stores all jobs of a batch or list that had a suspect, so that they keep their order. It ends at a job that it cannot
+   * store, which then runs by itself, and reports its error.
+   */
+  async #storeAll(jobs: Job[]): Promise<Outcome[]> {
+    const outcomes: Outcome[] = [];
+    for (const job of jobs) {
+      if (this.#cancellation) throw this.#cancellation;
+      try {
+        await this.store(job);
+      } catch {
+        job.runsAlone = "failed";
+        break;
+      }
+      this.#newSpan(job).end("not_taken");
+      outcomes.push("not_taken");
+    }
+    return outcomes;
   }
 
   /**

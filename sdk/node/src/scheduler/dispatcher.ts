@@ -13,7 +13,7 @@ import { warnOnce } from "../inbox/log.js";
 import { payloadBytes, type Delivery, type Message } from "../inbox/message.js";
 import { Bell, now } from "../inbox/time.js";
 import { MIN_MESSAGES_PER_TASK } from "../processing/bulk.js";
-import { jobOf, type Job } from "../processing/job.js";
+import { jobOf, type Job, type Mark } from "../processing/job.js";
 import { Caller } from "../processing/permits.js";
 import { DEFAULT_LIST_SIZE, type Settings } from "../processing/policy.js";
 import type { Outcome, Processor } from "../processing/processor.js";
@@ -115,8 +115,8 @@ export class Dispatcher<Ticket> {
     return this.#queue.oldest?.message;
   }
 
-  add(messages: Delivery[], tickets: Ticket[]): void {
-    this.#queue.add(messages.map((it, index) => arrivalOf(jobOf(it, false), tickets[index]!)));
+  add(messages: Delivery[], tickets: Ticket[], marks: (Mark | undefined)[]): void {
+    this.#queue.add(messages.map((it, index) => arrivalOf({ ...jobOf(it, false), mark: marks[index] }, tickets[index]!)));
     this.#changed.ring();
   }
 

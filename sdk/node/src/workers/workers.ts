@@ -5,10 +5,9 @@
 
 import type { Pool } from "pg";
 import { DEADLINE_MS } from "../inbox/deadlines.js";
-import { sqlstateOf } from "../inbox/errors.js";
+import { setUpError } from "../inbox/inbox.js";
 import { warn } from "../inbox/log.js";
 import { after, Bell, clearTimeout, now, waitAtMost } from "../inbox/time.js";
-import { isOutage } from "../inbox/transaction.js";
 import { MIN_MESSAGES_PER_TASK } from "../processing/bulk.js";
 import type { Job } from "../processing/job.js";
 import { Permits } from "../processing/permits.js";
@@ -51,6 +50,7 @@ type Start = (share: Job[], flow: Flow) => Promise<void>;
 const contextsOf = (jobs: Job[]): (string | null)[] => jobs.map((it) => it.message.context ?? null);
 
 export class Workers {
+  lastPoll: "succeeded" | "failed" | undefined;
   readonly #processor: Processor;
   readonly #settings: Settings;
   readonly #concurrency: number;
@@ -212,6 +212,7 @@ export class Workers {
     this.#hadResult ||= this.#mayHaveMissed; // busy until this poll has ended
     this.#mayHaveMissed = false;
     const jobs = await this.#source.poll(Math.min(workers * size, MAX_MESSAGES), Math.max(size, MIN_PER_CONTEXT));
+    this.lastPoll = "succeeded";
     // With several contexts, more may be due, so we poll again at once. With only one, no other was due, and an
     // immediate poll would be empty.
     if (jobs.length > 0) this.#waitMs = runsOf(jobs).length > 1 ? 0 : Math.min(this.#waitMs, FIRST_WAIT_MS);
@@ -243,11 +244,9 @@ export class Workers {
 
   async #afterFailedPoll(error: unknown): Promise<void> {
     this.#setHadResult(false);
-    const sqlstate = isOutage(error) ? undefined : sqlstateOf(error); // a refused login has 42501 too
-    if (sqlstate === "3F000" || sqlstate === "42883") {
-      throw new Error(`the inbox is not installed, or is too old: ${error}`, { cause: error });
-    }
-    if (sqlstate === "42501") throw new Error(`the role may not poll the inbox: ${error}`, { cause: error });
+    this.lastPoll = "failed";
+    const fatal = setUpError(error, "poll");
+    if (fatal) throw fatal;
     warn(this.#settings, `cannot poll: ${error}`);
     if (!this.#stop.aborted) await this.#stopped.wait(FAILED_POLL_WAIT_MS);
   }

@@ -61,6 +61,30 @@ test("the log does not quote the login in a broker's URL", async (t) => {
   assert.doesNotMatch(log, /secret/);
 });
 
+test("the loop is not ready if its bootstrap broker accepts connections but never answers", async (t) => {
+  const [consumer, sockets] = [billing(book, { logger: memoryLogger() }), [] as Socket[]];
+  const port = await listen(t, (socket) => socket.once("data", () => sockets.push(socket)));
+  await consumer.put({ id: "m" });
+  const service = new Service(t, consumer, optionsFor(port));
+  await service.until(async () => sockets.length > 0 && (await ledger()).length > 0);
+  assert.deepEqual([consumer.isAlive(), consumer.isReady()], [true, false]);
+  await service.stop();
+});
+
+test("a member is no longer ready when its broker has been silent for a session", async (t) => {
+  const [broker, consumer] = [await Broker.start(t), billing(book)];
+  const service = new Service(t, consumer, broker.options);
+  await service.until(() => consumer.isReady());
+  const start = performance.now();
+  const readyAfter = (ms: number): boolean => {
+    const { mock } = t.mock.method(performance, "now", () => start + ms);
+    const isReady = consumer.isReady();
+    mock.restore();
+    return isReady;
+  };
+  assert.deepEqual([readyAfter(0), readyAfter(45_000)], [true, false]);
+});
+
 test("a member reads a partition that it has got while the leader was dead", async (t) => {
   const [broker, logger] = [await Broker.start(t), memoryLogger()];
   broker.assigned = [];

@@ -45,14 +45,14 @@ test("at a stop, no ignored record is acknowledged behind one that the loop give
 });
 
 async function countTwoStarts({ options }: Broker): Promise<void> {
-  const id = `${options.groupId} orders-0@0 ${TIMESTAMP} `;
-  await pool.query(`BEGIN; SELECT inbox.inbox_claim_batch('billing: starts', ARRAY['${id}1', '${id}2']); COMMIT`);
+  const start = "SELECT FROM inbox.inbox_start_reading('billing', $1, $2, '{orders-0@0}', ARRAY[$3::bigint])";
+  for (const reader of ["first", "second"]) await pool.query(start, [options.groupId, reader, TIMESTAMP]);
 }
 
-test("an override of processBatch also sees the records of a third start", async (t) => {
+test("at a third start, what an override of processBatch passes on is stored, even without its headers", async (t) => {
   class Filter extends Consumer {
     override processBatch(given: readonly Message[]): Promise<Outcome[]> {
-      return super.processBatch(given.filter((it) => it.id !== "theirs").map((it) => ({ ...it, id: `our ${it.id}` })));
+      return super.processBatch(given.filter((it) => it.id !== "theirs").map((it) => ({ id: `our ${it.id}` })));
     }
   }
   const [broker, wereStored] = [await Broker.start(t), [] as boolean[]];

@@ -73,6 +73,12 @@ const orders = new ReportsStop(pool, env.CONSUMER ?? "orders", env.LIST_SIZE ? b
   shutdownTimeoutMs: (env.SHUTDOWN_SECONDS ?? 1) * 1000,
   logger: { info: (line) => console.log(`INFO ${line}`), warn: (line) => console.log(`WARN ${line}`) },
 });
+if (env.LOG_READINESS) {
+  let last;
+  const logChange = () => last !== orders.isReady() && console.log(`ready: ${(last = orders.isReady())}.`);
+  logChange();
+  setInterval(logChange, 50).unref();
+}
 const kafka = { groupId: env.GROUP, bootstrapBrokers: env.BROKERS.split(","), ...JSON.parse(env.KAFKA_OPTIONS) };
 await consume(orders, kafka, env.TOPIC.split(","), { identify, finishOnStop: "FINISH_ON_STOP" in env });
 await pool.end();
