@@ -18,6 +18,7 @@ from ._scheduler.scheduler import Scheduler
 from ._styles.style import Event, Style
 from ._styles.tasks import Tasks
 from ._styles.threads import Threads, finish
+from ._workers.captured import Captured
 from ._workers.signals import stop_for_work
 from ._workers.workers import Process, Workers
 
@@ -30,6 +31,7 @@ class Parts:
         self.inbox = Inbox(policy, Transactions(policy, database, style))
         self.processor = Processor(policy, self.inbox, database, style)
         self.scheduler = Scheduler(self.processor)
+        self.captured = Captured(unwrap_bulk(policy.handle))
         # Each running kafka.consume() adds a function that says whether its `identify` hangs.
         self.stall_checks: set[Callable[[], bool]] = set()
 
@@ -40,8 +42,8 @@ class Parts:
         check_count("concurrency", concurrency, MAX_MESSAGES)
         scheduler = self.scheduler
         with stop_for_work() if given is None else nullcontext(given) as stop:
-            work = Workers(self.processor, process, concurrency, stop, scheduler.workers_size, scheduler.backpressure)
-            scheduler.works.add(work)
+            size, backpressure = scheduler.workers_size, scheduler.backpressure
+            scheduler.works.add(work := Workers(self.processor, process, concurrency, stop, size, backpressure, self.captured))
             try:
                 await work.run()
             finally:

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial, wraps
-from typing import Any
+from typing import Any, NamedTuple
+from uuid import uuid4
 
 from psycopg_pool import ConnectionPool
-from pytest import LogCaptureFixture, raises
+from pytest import LogCaptureFixture, mark, raises
 from sequential_inbox import Consumer, Message, bulk
 from sequential_inbox._workers.names import code
 
@@ -102,3 +103,59 @@ def test_handlers_are_told_apart_by_their_code() -> None:
     assert code(decorated(book)) == code(partial(book, None)) != code(decorated(ignore))
     assert code(Base()) == code(Base()) != code(Derived())
     assert code(Base().__call__) == code(Base().__call__) != code(Derived().__call__)
+
+
+def closure(value: object) -> Any:
+    return lambda db, message: value
+
+
+class Tenant(NamedTuple):
+    name: str
+
+
+class Service:
+    __slots__ = "last_id", "value"
+
+    def __init__(self, value: object) -> None:
+        self.value, self.last_id = value, ""
+
+    def __call__(self, db: object, message: Message) -> None:
+        self.last_id = str(message.id)
+
+
+class Worker(threading.Thread):
+    def handle(self, *_: object) -> None:
+        pass
+
+
+@mark.parametrize(("make", "one", "other", "variable"), [
+    (closure, "a", "b", "value"),
+    (closure, uuid4(), uuid4(), "value"),
+    (closure, Tenant("a"), Tenant("b"), "value.name"),
+    (closure, book, ignore, "value"),
+    (lambda it: bulk(closure(closure(it))), "a", "b", "value.value"),
+    (lambda it: lambda db, message, shop=it: None, "a", "b", "shop"),
+    (lambda it: partial(lambda shop_id, db, message: None, it), 1, 2, "shop_id"),
+    (lambda tenant: lambda db, message: tenant, {"name": "a"}, {"name": "b"}, "tenant"),
+    (Service, "a", "b", "value"),
+    (lambda it: Service(it).__call__, "a", "b", "self.value"),
+])
+def test_handlers_for_two_tenants_are_refused(make: Any, one: object, other: object, variable: str) -> None:
+    with working(Consumer(pool, "plain", make(one))), working(Consumer(pool, "plain", make(one))):
+        refused = raises(RuntimeError, match=f"another handler already works as 'plain'.* differ in `{variable}`")
+        with refused, working(Consumer(pool, "plain", make(other))):
+            pass
+
+
+@mark.parametrize("make", [
+    closure,
+    lambda it: closure([str(it)]),
+    lambda it: lambda db, message, worker_id=str(it): None,
+    lambda it: Service(object()),
+    lambda it: Worker().handle,
+])
+def test_each_thread_can_have_a_handler_of_its_own(make: Any) -> None:
+    first, second = (Consumer(pool, "plain", make(it)) for it in range(2))
+    assert [first.process(Message("a")), second.process(Message("b"))] == ["processed"] * 2
+    with working(first), working(second):
+        pass

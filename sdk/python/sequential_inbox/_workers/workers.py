@@ -22,9 +22,10 @@ from .._processing.policy import MAX_MESSAGES, is_bulk, unwrap_bulk
 from .._processing.processor import Job, Processor
 from .._styles.style import Event, Start, Task, join
 from .backpressure import SECONDS_EACH, Backpressure
+from .captured import Captured
 from .gate import gate
 from .leases import Leases, runs
-from .names import Name, NameInUse, names
+from .names import Holder, Name, NameInUse, names
 from .trickle import PAUSE_SECONDS, Flow, Trickle
 
 FIRST_PAUSE_SECONDS = 0.01
@@ -48,11 +49,11 @@ class Workers:
 
     def __init__(
         self, processor: Processor, process: Process, concurrency: int, stop: Event, size: BatchSize,
-        backpressure: Backpressure,
+        backpressure: Backpressure, captured: Captured,
     ) -> None:
         self.processor, self.policy, self.style = processor, processor.policy, processor.style
         self.process, self.concurrency, self.stop = process, concurrency, stop
-        self.size, self.backpressure = size, backpressure
+        self.size, self.backpressure, self.captured = size, backpressure, captured
         self.leases = Leases(processor)
         self.workers: set[WorkerState] = set()  # only the busy workers
         self.draining: set[WorkerState] = set()  # the busy workers that have a backlog, for which the broker's loop slows down
@@ -268,7 +269,8 @@ class Workers:
 
     async def hold_name(self) -> None:
         name = Name(await self.processor.inbox.identify_database(), self.policy.schema, self.policy.name)
-        names.hold(self.is_stopping, name, unwrap_bulk(self.policy.handle))
+        handle = unwrap_bulk(self.policy.handle)
+        names.hold(self.is_stopping, Holder(name, handle, self.captured.constants(handle)))
         self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Job], flow: Flow) -> None:
