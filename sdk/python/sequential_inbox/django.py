@@ -27,6 +27,7 @@ from ._inbox.values import wrong_type
 from ._processing.policy import Policy
 from ._styles.style import Event
 from ._styles.threads import Threads
+lazy from ._inbox.drivers.psycopg import binding_in_server
 
 __all__ = ["Consumer"]
 
@@ -86,7 +87,8 @@ class _DefaultDatabase(Database):
             raise wrong_type("within", "django.db.connection", within)
         if within.alias != DEFAULT_DB_ALIAS:
             raise ValueError(f"within must be the default database, which the workers poll, not {within.alias!r}")
-        with within.cursor() as cursor:
+        within.cursor().close()  # connects, or replaces a connection that fails its health check
+        with _cursor(within) as cursor:
             cursor.execute(sql, values)
 
     def pool_key(self) -> object:
@@ -136,7 +138,7 @@ class _DjangoTransaction(Transaction):
         self.was_shared = self.is_aborted = False
 
     async def query(self, sql: str, values: Mapping[str, Any]) -> Sequence[Sequence[Any]]:
-        with self.db.cursor() as cursor:  # raises after set_rollback(True), which atomic() would obey in silence
+        with _cursor(self.db) as cursor:  # raises after set_rollback(True), which atomic() would obey in silence
             cursor.execute(sql, values)
             return list(cursor)
 
@@ -227,6 +229,15 @@ def _connect(db: Any) -> None:
         db.ensure_connection()
     finally:
         db.settings_dict = own
+
+
+def _cursor(db: Any) -> Any:
+    """Returns one of Django's cursors, but keeps the parameters out of the statement's text, which the server may log.
+
+    psycopg2 cannot do that.
+    """
+    with binding_in_server(db.connection) if db.connection and db.Database.__name__ == "psycopg" else nullcontext():
+        return db.cursor()
 
 
 def _driver(db: Any) -> Driver:

@@ -3,9 +3,10 @@
 import math
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import Any
+from unittest.mock import patch
 
 from django.core.cache import caches
 from django.db import Error, IntegrityError, connection, connections, models, transaction
@@ -53,6 +54,26 @@ def book_and_fail_once(message: Message) -> None:
     with transaction.atomic():
         book(message)
     fail_once(message)
+
+
+@mark.skipif(not HAS_PSYCOPG, reason="psycopg2 binds all parameters in the client")
+@mark.parametrize("options", [{}, {"prepare_threshold": 0}, {"server_side_binding": True}])
+def test_no_statement_has_a_payload_in_its_text(options: dict[str, object]) -> None:
+    """The server logs that text. The handler's own statements are bound as before, and none is prepared for a pooler."""
+
+    def check() -> None:
+        assert sessions("query ~ 'inbox_(take|put).*payload_[t]ext'") and not sessions("query ~ 'se[c]ret'")
+
+    connection.close()
+    with patch.dict(connection.settings_dict["OPTIONS"], options), closing(connection):
+        consumer = inbox.Consumer("plain", lambda _: check())
+        consumer.put(Message("put", payload_text="secret"), within=connection)
+        check()
+        assert consumer.process(Message("m", payload_text="secret")) == "processed"
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT current_query(), count(*), %s FROM pg_prepared_statements", ["own"])
+            query, prepared, _ = cursor.fetchone()
+    assert ("'own'" not in query, prepared) == ("server_side_binding" in options, 0)
 
 
 def test_duplicate_failure_and_early_message() -> None:

@@ -6,9 +6,9 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any
+from typing import Any, Self
 
-from psycopg import AsyncConnection, Connection, Error, OperationalError
+from psycopg import AsyncConnection, ClientCursor, Connection, Cursor, Error, OperationalError
 from psycopg.abc import PQGen
 from psycopg.errors import error_from_result
 from psycopg.pq import ConnStatus, ExecStatus, PollingStatus, TransactionStatus
@@ -141,6 +141,25 @@ class Psycopg:
                 async with asyncio.timeout(LOCK_SECONDS), db.lock:
                     pass
         db.pgconn.finish()
+
+
+class UnpreparedCursor(Cursor[Any]):
+    """Like the ClientCursor that it replaces, it prepares no statement, so it works behind any pooler."""
+
+    def execute(self, query: Any, params: Any = None, **options: Any) -> Self:
+        return super().execute(query, params, **options | {"prepare": False})
+
+
+@contextmanager
+def binding_in_server(db: Connection[Any]) -> Iterator[None]:
+    """Makes the cursors that the block creates send their parameters apart from the statement."""
+    own = db.cursor_factory
+    if not isinstance(own, type) or issubclass(own, ClientCursor):
+        db.cursor_factory = UnpreparedCursor
+    try:
+        yield
+    finally:
+        db.cursor_factory = own
 
 
 def send_cancel(request: PGcancelConn) -> None:
