@@ -32,11 +32,16 @@ class Parts:
         self.processor = Processor(policy, self.inbox, database, style)
         self.scheduler = Scheduler(self.processor)
         self.captured = Captured(unwrap_bulk(policy.handle))
-        # Each running kafka.consume() adds a function that says whether its `identify` hangs.
+        # Each running kafka.consume() adds a function that says whether its `identify` hangs, and one whether it can read.
         self.stall_checks: set[Callable[[], bool]] = set()
+        self.ready_checks: set[Callable[[], bool]] = set()
 
     def is_alive(self) -> bool:
         return any(it.is_alive() for it in self.scheduler.works.copy()) and not any(it() for it in self.stall_checks.copy())
+
+    def is_ready(self) -> bool:
+        loops = self.ready_checks.copy()
+        return bool(loops) and all(it() for it in loops) and any(it.reaches_inbox for it in self.scheduler.works.copy())
 
     async def work(self, process: Process, concurrency: int, given: Event | None) -> None:
         check_count("concurrency", concurrency, MAX_MESSAGES)
@@ -65,6 +70,10 @@ class AnyStyle[Handler: AnyHandler](Policy[Handler], ABC):
     def is_alive(self) -> bool:
         """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""
         return self._parts.is_alive()
+
+    def is_ready(self) -> bool:
+        """Returns whether kafka.consume() runs, is in its group, and reaches the inbox. Any thread can call it."""
+        return self._parts.is_ready()
 
 
 class Blocking[Handler: AnyHandler](AnyStyle[Handler]):

@@ -39,7 +39,7 @@ def test_a_list_is_not_slow_as_long_as_its_parts_finish(name: str) -> None:
     seconds: list[int] = []
     (topic := Topic()).send_together((f"m{number}", None) for number in range(200))
     clock = SimpleNamespace(monotonic=lambda: sum(seconds) + perf_counter() / 1000, perf_counter=perf_counter)
-    with started(name, size=6) as stack, patch("sequential_inbox._scheduler.dispatcher.time", clock):
+    with started(name, size=6) as stack, patch("sequential_inbox._scheduler.schedule.time", clock):
         consumer = stack.bulk_consumer("billing", handle, concurrency=2, batch_size=100)
         topic.consume_while(stack, consumer, lambda: stack.until(lambda: sum(lengths[3:]) == 200))
     assert lengths == [100] * 3 + [13] * 7 + [9, 100]

@@ -35,7 +35,7 @@ RECORD = Message("id", "key", b"{}", type="topic", message_key=b"key", headers={
 
 @fixture
 def topic() -> Iterator[Topic]:
-    with patch("sequential_inbox._kafka.reader.REPEAT_SECONDS", 0.01):
+    with patch("sequential_inbox._kafka.repeats.REPEAT_SECONDS", 0.01):
         yield Topic()
 
 

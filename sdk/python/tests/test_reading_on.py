@@ -30,8 +30,9 @@ record: ContextVar[str | None] = ContextVar("record")
 @fixture
 def topic() -> Iterator[Topic]:
     with (
-        patch("sequential_inbox._kafka.reader.REPEAT_SECONDS", 0.01),
-        patch("sequential_inbox._scheduler.dispatcher.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._kafka.repeats.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._scheduler.schedule.REPEAT_SECONDS", 0.01),
+        patch("sequential_inbox._scheduler.task.REPEAT_SECONDS", 0.01),
         patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
     ):
         yield Topic()
@@ -101,7 +102,7 @@ def test_django_does_not_log_in_for_each_message_of_a_quiet_topic(topic: Topic) 
 
     sent: list[str] = []
     pids: set[int] = set()
-    with started("django") as stack, patch("sequential_inbox._kafka.reader.IDLE_SECONDS", 0.001):
+    with started("django") as stack, patch("sequential_inbox._kafka.backlog.IDLE_SECONDS", 0.001):
         topic.consume_while(stack, stack.consumer("billing", handle, concurrency=4), scene)
     assert len(pids) <= 2  # one, unless a message has arrived before the last one's task has ended
 

@@ -9,16 +9,18 @@ from datetime import timedelta
 from typing import Any
 from unittest.mock import Mock, patch
 
-from confluent_kafka import OFFSET_BEGINNING
+from confluent_kafka import OFFSET_BEGINNING, KafkaException
 from django.db import connection
-from pytest import CaptureFixture, LogCaptureFixture, fixture, mark
+from pytest import CaptureFixture, LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message
 from sequential_inbox._kafka.group import Group
-from sequential_inbox._kafka.library_log import LibraryLog
+from sequential_inbox._kafka.library import LibraryLog, check_library
+from sequential_inbox._kafka.membership import Membership
 from sequential_inbox._kafka.offsets import Offsets
+from sequential_inbox.kafka import consume
 
-from stacks import started
-from support import execute, ledger
+from stacks import NAMES, started
+from support import execute, ledger, value
 from topics import BOTH_STYLES, SENT_AT, Topic
 
 KEY = "orders", 0
@@ -72,9 +74,23 @@ def test_a_variable_of_identify_reaches_no_other_record(name: str, way: str, con
     assert len(seen) == 5 and all(it in (None, id) for id, it in seen.items())
 
 
+@mark.parametrize("name", NAMES)
+def test_each_consumer_notes_its_offset_and_stops_at_a_forgotten_record(name: str, topic: Topic) -> None:
+    """Each driver has its own way to send the arrays. The contexts are all NULL."""
+    topic.send_together([("a", None), ("b", None)])
+    with started(name, size=4) as stack:
+        topic.consume_while(stack, stack.consumer("plain", stack.book), lambda: stack.until(lambda: len(ledger()) == 2))
+        assert value("SELECT next_offset FROM inbox.inbox_offset_note") == 2
+        execute("UPDATE inbox.inbox_offset_note SET is_expired = true, sent_before = '2100-01-01'")
+        config, consumer = topic.config | {"group.id": f"{topic.name} 2"}, stack.consumer("plain", stack.book)
+        with raises(RuntimeError, match=f"has read the record {topic.name}-0@1 before"):
+            stack.run(consume(consumer, config, [topic.name], identify=lambda it: replace(it, id="a" if it.id == "a" else "c")))
+    assert ledger() == ["a", "b"]
+
+
 def count_two_starts(topic: Topic) -> None:
-    record = f"{topic.name} {topic.name}-0@0 {SENT_AT}"
-    execute(f"DO $$ BEGIN PERFORM inbox.inbox_claim_batch('billing: starts', ARRAY['{record} 1', '{record} 2']); END $$")
+    call = f"inbox.inbox_start_reading('billing', '{topic.name}', reader, '{{{topic.name}-0@0}}', '{{{SENT_AT}}}')"
+    execute(f"SELECT FROM unnest(ARRAY['first', 'second']) AS reader, {call}")
 
 
 @mark.parametrize("name", BOTH_STYLES)
@@ -133,7 +149,7 @@ def test_a_topic_with_a_new_id_is_read_from_its_beginning() -> None:
     """tests/kafka checks on a real broker that librdkafka still writes this line."""
     offsets, kafka, settings = Offsets(), Mock(), {"auto.offset.reset": "earliest"}
     group = Group("billing", offsets, settings)
-    library = LibraryLog(settings, group.note_recreated)
+    library = LibraryLog("billing", settings, group.note_recreated)
     offsets.assign(KEY, None)
     tickets = offsets.read([(KEY, 5, None)])
     library.log(logging.DEBUG, *LINE, f"Topic orders changed id from {'A' * 22} to first")
@@ -145,6 +161,26 @@ def test_a_topic_with_a_new_id_is_read_from_its_beginning() -> None:
     assert (kafka.seek.call_args.args[0].offset, kafka.commit.call_args.kwargs["offsets"][0].offset) == (OFFSET_BEGINNING, 0)
 
 
+def test_a_library_that_has_changed_is_noticed(topic: Topic, caplog: LogCaptureFixture) -> None:
+    with raises(RuntimeError, match="has changed the format of its group metadata"):
+        check_library(Mock(consumer_group_metadata=lambda: b"CGMDv3:"))
+    topic.send_ids("a1 a2")
+    with started("psycopg2", size=2) as stack, patch("sequential_inbox._kafka.library.NEW_ID", re.compile("another line")):
+        topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: len(ledger()) == 2))
+    assert caplog.text.count("has not logged the id of a topic") == 1
+
+
+def test_a_member_stays_in_its_group_for_30_seconds_without_a_coordinator() -> None:
+    """With group.protocol=consumer, librdkafka itself never gives up."""
+    membership, kafka, answers = Membership(), Mock(consumer_group_metadata=lambda: b"CGMDv2:\1\1\1\1"), []
+    kafka.committed.side_effect = [[], KafkaException(), KafkaException(), []]
+    for now in 0, 29, 31, 32:
+        with patch("sequential_inbox._kafka.membership.time", Mock(monotonic=Mock(return_value=now))):
+            membership.look(kafka)
+            answers.append(membership.is_member())
+    assert answers == [True, True, False, True]
+
+
 @mark.parametrize(("settings", "lines"), [({}, 2), ({"log_level": 4}, 1), ({"debug": "cgrp"}, 3)])
 def test_the_application_gets_the_librarys_lines_that_it_wants(
     settings: dict[str, object], lines: int, capsys: CaptureFixture[str]
@@ -152,6 +188,6 @@ def test_the_application_gets_the_librarys_lines_that_it_wants(
     logger = Mock()
     for given in settings, settings | {"logger": logger}:
         for level in logging.DEBUG, logging.INFO, logging.WARNING:
-            LibraryLog(given, print).log(level, *LINE, "text")
+            LibraryLog("billing", given, print).log(level, *LINE, "text")
     printed = capsys.readouterr().err.splitlines()
     assert len(printed) == logger.log.call_count == lines and re.fullmatch(r"%4\|[\d.]+\|FACILITY\|client\| text", printed[-1])

@@ -19,7 +19,7 @@ from sqlalchemy import event
 
 from stacks import NAMES, Stack, settled, started
 from support import NEVER, fail_once, ledger, messages, value
-from topics import BOTH_STYLES, Topic
+from topics import Topic
 
 COMMON = {
     "messaging.system": "sequential_inbox",
@@ -233,14 +233,25 @@ def test_an_error_in_telemetry_affects_no_message(sdk: Sdk, stack: Stack, broken
     assert mock.called and ledger() == list("abcde")
 
 
-@mark.parametrize("name", BOTH_STYLES)
-def test_the_kafka_loop_counts_errors_while_logins_are_refused(sdk: Sdk, name: str, caplog: LogCaptureFixture) -> None:
-    def connect(*_: object) -> None:
-        if "the records will be repeated" not in caplog.text:
+@mark.parametrize(("name", "ids"), [("psycopg2", "a"), ("psycopg2", "ab"), ("asyncpg", "ab")])
+def test_the_kafka_loop_counts_errors_while_logins_are_refused(
+    sdk: Sdk, name: str, ids: str, caplog: LogCaptureFixture
+) -> None:
+    """The last record meets the outage. If it is also the first, it waits for its start to be counted."""
+
+    def checkout(*_: object) -> None:
+        if is_down.is_set() and "the records will be repeated" not in caplog.text:
             raise ConnectionRefusedError
 
-    (topic := Topic()).send("a")
-    with started(name, size=4) as stack, patch("sequential_inbox._scheduler.dispatcher.REPEAT_SECONDS", 0.01):
-        event.listen(getattr(stack.source, "sync_engine", stack.source), "do_connect", connect)
-        topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), lambda: stack.until(ledger))
-    assert set(sdk.counts()) == {"error", "processed"} and ("a", "error", "ConnectionRefusedError") in sdk.outcomes()
+    async def scene() -> None:
+        topic.send_ids(" ".join(ids[:-1]))
+        await stack.until(lambda: ledger() == list(ids[:-1]))
+        is_down.set()
+        topic.send(ids[-1])
+        await stack.until(lambda: ledger() == list(ids))
+
+    topic, is_down = Topic(), threading.Event()
+    with started(name, size=4) as stack:
+        event.listen(getattr(stack.source, "sync_engine", stack.source), "checkout", checkout)
+        topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), scene)
+    assert set(sdk.counts()) == {"error", "processed"} and (ids[-1], "error", "ConnectionRefusedError") in sdk.outcomes()

@@ -97,14 +97,30 @@ class Inbox:
     async def put_alone(self, arguments: Arguments) -> bool:
         return bool(await self._insist("inbox_put", arguments))
 
-    async def count_twice(self, name: str, ids: list[str]) -> list[bool]:
-        """Counts each id, and returns whether it had been counted twice before. The counts are claims, so they expire."""
-        claim = f"{quoted(self.settings.schema)}.inbox_claim(%(name)s, it.id || ' ' || "
-        sql = f"""SELECT CASE WHEN {claim}'1') THEN false ELSE NOT {claim}'2') END
-            FROM unnest(CAST(%(ids)s AS text[])) AS it (id) WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"""
+    async def start_reading(
+        self, group: str, reader: str, records: list[str], timestamps: list[int]
+    ) -> Sequence[Sequence[int]]:
+        """Returns a row for each record: the number of its starts, and the two limits for check_replay()."""
+        # The database's encoding may lack a character of the group's name.
+        arguments = {"group_id": as_ascii(group), "reader": reader, "records": records, "timestamps": timestamps}
+        return await self._about_records("inbox_start_reading", "starts, check_below, check_before", arguments)
+
+    async def check_replay(self, records: list[str], timestamps: list[int], stored: list[Message]) -> str | None:
+        """Returns the text of an error if one of the messages could run twice. Pass it results of as_stored()."""
+        identities = {f"{name}s": [getattr(it, name) for it in stored] for name in ("id", "context", "type")}
+        arguments = {"records": records, "timestamps": timestamps, **identities}
+        refusal: str | None = (await self._about_records("inbox_check_replay", "*", arguments))[0][0]
+        return refusal
+
+    async def note_offsets(self, next_records: list[str]) -> None:
+        await self._about_records("inbox_note_offsets", "true", {"next_records": next_records})
+
+    async def _about_records(self, function: str, columns: str, arguments: Arguments) -> Sequence[Sequence[Any]]:
+        """Commits without waiting for the synchronous standby, because a lost start or note loses no message."""
+        arguments = {"consumer": self.settings.name, **arguments}
+        sql = f"SELECT {columns} FROM {self._function(function, arguments)} WHERE (SELECT {LOCAL_COMMIT}) IS NOT NULL"
         async with self.transactions.run(self.transactions.deadline(), RECORDING, is_local=True) as transaction:
-            rows = await query_in_time(transaction, sql, {"name": name, "ids": ids})
-        return [it for [it] in rows]
+            return await query_in_time(transaction, sql, arguments)
 
     async def identify_database(self) -> str:
         async with self.transactions.run(self.transactions.deadline(), is_local=True) as transaction:

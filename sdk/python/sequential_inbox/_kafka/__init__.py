@@ -1,1 +1,1 @@
-"""The parts of kafka.consume(). Only client.py needs confluent-kafka."""
+"""The parts of kafka.consume(). service.py puts them together."""

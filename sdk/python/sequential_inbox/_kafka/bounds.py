@@ -4,8 +4,11 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from typing import Any
 
-from .._scheduler.dispatcher import Dispatcher
+from .._processing.policy import Policy
+from .._scheduler.schedule import Schedule
+from .._styles.style import Style
 from .._workers.workers import TICK_SECONDS
 from .identify import place
 from .offsets import Offsets
@@ -24,8 +27,8 @@ log = logging.getLogger("sequential_inbox")
 class Bounds:
     """The dispatcher's tasks call note_finished() without a lock, because a late update only delays a warning."""
 
-    def __init__(self, dispatcher: Dispatcher, offsets: Offsets) -> None:
-        self.dispatcher, self.queue, self.style, self.offsets = dispatcher, dispatcher.queue, dispatcher.style, offsets
+    def __init__(self, policy: Policy[Any], style: Style, schedule: Schedule, offsets: Offsets) -> None:
+        self.policy, self.style, self.schedule, self.queue, self.offsets = policy, style, schedule, schedule.queue, offsets
         self.may_have_room = self.style.event()  # wakes wait_for_room()
         self.progress_at = -math.inf
         self.stalled_since: float | None = None  # since when the loop is at a bound without progress
@@ -63,12 +66,12 @@ class Bounds:
 
     def warn_if_stalled(self) -> None:
         """Warns once when the loop has been at a bound without progress for the lease."""
-        policy, now = self.dispatcher.policy, time.monotonic()
+        policy, now = self.policy, time.monotonic()
         if not (bound := self.reached()):
             self.stalled_since = None
         elif (since := self.stalled_since) is None:
             self.stalled_since, self.is_reported = now, False
         elif now >= since + policy.lease.total_seconds() and not self.is_reported:
             self.is_reported = True
-            if oldest := self.dispatcher.oldest():
+            if oldest := self.schedule.oldest():
                 log.warning(AT_BOUND, policy.name, bound, place(oldest))

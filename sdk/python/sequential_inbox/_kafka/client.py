@@ -7,14 +7,15 @@ import time
 from typing import Any, NamedTuple
 
 from .._inbox.message import Message
-from .library_log import LibraryLog
-from .offsets import Offsets, Ticket
+from .offsets import Key, Offsets, Ticket
 from .settings import addresses
 
 try:
     import confluent_kafka
 
     from .group import Group
+    from .library import LibraryLog, check_library, follow_ids
+    from .membership import Membership
 except ModuleNotFoundError as missing:
     advice = "sequential_inbox.kafka needs confluent-kafka: install that, or this package with its extra [kafka]"
     raise ModuleNotFoundError(advice, name=missing.name) from missing
@@ -36,7 +37,9 @@ log = logging.getLogger("sequential_inbox")
 
 class Record(NamedTuple):
     message: Message
+    key: Key  # of its partition
     ticket: Ticket
+    timestamp: int  # in milliseconds since 1970, or 0 if it has none
     header_error: Exception | None  # why the message lacks the record's headers
 
 
@@ -45,14 +48,18 @@ class Client:
         self.consumer, self.settings, self.topics = consumer, settings, topics
         self.offsets = Offsets()
         self.group = Group(consumer, self.offsets, settings)
+        self.library_log = LibraryLog(consumer, settings, self.group.note_recreated)
+        self.membership = Membership()
         self.kafka: Any = None
         self.advised_at = self.looked_at = -math.inf
 
     async def subscribe(self) -> None:
         own = self.settings.get("error_cb")
         callback = self.on_error if own is None or callable(own) else own  # confluent-kafka refuses any other value
-        ours = LibraryLog(self.settings, self.group.note_recreated).settings() | {"error_cb": callback}
+        ours = self.library_log.settings() | {"error_cb": callback}
         self.kafka = confluent_kafka.Consumer(self.settings | ours)  # with OAuth, it waits for a token
+        check_library(self.kafka)
+        follow_ids(self.kafka, self.topics)
         group = self.group
         self.kafka.subscribe(self.topics, on_assign=group.on_assign, on_revoke=group.on_revoke, on_lost=group.on_lost)
 
@@ -85,18 +92,21 @@ class Client:
                     failure.add_note(f"in the partition {event.topic()}-{event.partition()}")
                 raise failure
             log.warning("%s: Kafka has reported an error: %s", self.consumer, error)  # librdkafka recovers by itself
-        records = [it for it in events if it.error() is None]
+        if records := [it for it in events if it.error() is None]:
+            self.library_log.check_ids()
         tickets = self.offsets.read(((it.topic(), it.partition()), it.offset(), it.leader_epoch()) for it in records)
         return [read(it, ticket) for it, ticket in zip(records, tickets, strict=True)]
 
-    async def store(self) -> None:
+    async def tend(self) -> None:
+        """Does what must go on while the reader is busy."""
         if self.kafka is not None:
             self.group.store(self.kafka)
+            self.membership.look(self.kafka)
 
     async def close(self) -> None:
-        await self.store()
         kafka, self.kafka = self.kafka, None
         if kafka is not None:
+            self.group.store(kafka)
             self.group.is_closing = True
             kafka.close()
 
@@ -117,4 +127,4 @@ def read(record: Any, ticket: Ticket) -> Record:
     else:
         headers.pop("kafka_timestamp", None)
     message = Message(headers.get("id"), key or None, record.value(), type=topic, message_key=key, headers=headers)
-    return Record(message, ticket, header_error)
+    return Record(message, (topic, record.partition()), ticket, max(timestamp, 0), header_error)

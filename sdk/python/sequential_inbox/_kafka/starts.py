@@ -1,83 +1,123 @@
-"""Ends a loop of crashes that a record causes.
+"""Tells the inbox where the reader starts in each partition, and acts on the two answers.
 
-The inbox counts crashes only for stored messages, and Kafka redelivers a record for ever. So the loop counts how often
-a process has begun to read a partition at the same record. From the third start on, it stores that partition's records
-instead of running them, and the workers find the one that is to blame (W20).
-
-Behind the first record, thousands can follow that have already run. The loop therefore goes on storing up to the end of
-the first poll that has a new message. If the culprit comes later still, each further start gets a poll closer to it.
+- **How many processes have started at that record.** Kafka redelivers a record that crashes the process for ever, because
+  the inbox counts crashes only for stored messages. From the third start on, the partition's records are therefore marked
+  as suspects, until one of them was new to the inbox (K3). Thousands before that one may have run already.
+- **Which records the consumer has read so long ago that it may have forgotten their ids.** The inbox checks each of those
+  before it runs, and ends the loop if it could run twice.
 """
 
 import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from itertools import groupby
+from uuid import uuid4
 
-from .._inbox.errors import kind_and_stack, note_record
-from .._inbox.message import Message, Outcome
-from .._scheduler.scheduler import Scheduler
+from .._inbox.errors import is_outage, note_record, sqlstate
+from .._inbox.values import as_stored
+from .._processing.processor import Processor
+from .._processing.suspects import Mark
+from .._workers.workers import NOT_ALLOWED, NOT_INSTALLED
+from .client import Record
+from .ending import Ending
 from .identify import place
+from .offsets import Key
+from .repeats import repeat
 
-SUFFIX = ": starts"
-MAX_NAME_BYTES = 512  # of a consumer. An id can have twice as many, which leaves room for the record.
+SUSPECT_STARTS = 3
 THIRD_START = "%s: this is the third start at the record %s, so the next records are stored in case one crashes the process"
 
 log = logging.getLogger("sequential_inbox")
 
 
+@dataclass(eq=False)
+class Start:
+    """The inbox's answer to the last start in a partition."""
+
+    reading: int | None = None  # of the tickets to which it applies
+    check_below: int = 0  # an offset
+    check_before: int = 0  # a timestamp
+    is_suspect: bool = False
+
+
 class Starts:
-    def __init__(self, scheduler: Scheduler, group: str) -> None:
-        self.scheduler, self.processor, self.policy = scheduler, scheduler.processor, scheduler.policy
-        self.group = shortened(group, MAX_NAME_BYTES)
-        self.counted: set[str] = set()  # the partitions that this loop has read
-        self.storing: set[str] = set()
-        self.ending: set[str] = set()  # those of `storing` that have had a new message in this poll
-        self.has_stored = False  # whether it has stored a new message
+    def __init__(self, processor: Processor, ending: Ending, group: str) -> None:
+        self.processor, self.policy, self.ending, self.group = processor, processor.policy, ending, group
+        self.reader_id = str(uuid4())  # the inbox counts a repeated start of this loop only once
+        self.partitions: defaultdict[Key, Start] = defaultdict(Start)
+        self.is_repeating = False  # whether the last call of the inbox has failed
+        self.has_stored = False  # whether a suspect was new to the inbox
 
-    async def count(self, messages: list[Message]) -> None:
-        """Counts a start for each partition that this loop has not read before."""
-        firsts = {partition: it for it in reversed(messages) if (partition := partition_of(it)) not in self.counted}
-        self.counted.update(firsts)
-        if not firsts or self.policy.test_pool:
+    def has_started(self, key: Key) -> bool:
+        """Any thread can call it."""
+        return key in self.partitions
+
+    async def admit(self, records: list[Record]) -> None:
+        """Returns once these records may run. Ordinarily that takes no statement."""
+        if self.policy.test_pool:  # a test runs the same records again on purpose
             return
-        name = shortened(self.policy.name, MAX_NAME_BYTES - len(SUFFIX)) + SUFFIX
-        try:
-            are_third = await self.processor.inbox.count_twice(name, [self.id_of(it) for it in firsts.values()])
-        except Exception as error:  # the records themselves will meet it again, and report it
-            log.debug("%s: a start is not counted after %s\n%s", self.policy.name, *kind_and_stack(error))
-            return
-        finally:  # the reader may never need a connection again, and Django would keep it open
-            self.processor.style.close_connections()
-        for (partition, message), is_third in zip(firsts.items(), are_third, strict=True):
-            if is_third:
-                self.storing.add(partition)
-                log.warning(THIRD_START, self.policy.name, place(message))
+        if firsts := {it.key: it for it in reversed(records) if self.must_start(it)}:
+            await self.insist(self.start, list(reversed(firsts.values())))
+        if (old := [it for it in records if self.must_check(it)]) and (refusal := await self.insist(self.check, old)):
+            raise RuntimeError(refusal)
 
-    def id_of(self, message: Message) -> str:
-        """The timestamp tells the record from one at the same offset of an earlier topic with this name."""
-        return f"{self.group} {place(message)} {(message.headers or {}).get('kafka_timestamp', '')}"
+    def must_start(self, record: Record) -> bool:
+        start = self.partitions.get(record.key)
+        return start is None or start.reading != record.ticket.reading
 
-    def suspect_partition(self, message: Message) -> str | None:
-        """Returns the message's partition if its records must be stored."""
-        return partition if self.storing and (partition := partition_of(message)) in self.storing else None
+    def must_check(self, record: Record) -> bool:
+        start = self.partitions[record.key]
+        return record.ticket.offset < start.check_below and record.timestamp < start.check_before
 
-    async def store(self, partition: str, message: Message) -> Outcome:
-        """`message` is that of a record, or what an override of process_batch() has made of it."""
-        try:
-            is_new = await self.scheduler.put(message, None)
-        except Exception as error:
-            note_record(error, message.headers)
-            raise
-        if is_new:
-            self.ending.add(partition)
-            self.has_stored = True
-        return "not_taken"
+    async def start(self, firsts: list[Record]) -> None:
+        answers = await self.processor.inbox.start_reading(self.group, self.reader_id, *names_and_timestamps(firsts))
+        for record, (count, check_below, check_before) in zip(firsts, answers, strict=True):
+            start = self.partitions[record.key]
+            if count >= SUSPECT_STARTS and not start.is_suspect:
+                log.warning(THIRD_START, self.policy.name, place(record.message))
+            start.reading, start.is_suspect = record.ticket.reading, count >= SUSPECT_STARTS
+            start.check_below, start.check_before = check_below, check_before
 
-    def end_poll(self) -> None:
-        self.storing -= self.ending
-        self.ending.clear()
+    async def check(self, records: list[Record]) -> str | None:
+        messages = [as_stored(it.message) for it in records]
+        return await self.processor.inbox.check_replay(*names_and_timestamps(records), messages)
+
+    async def insist[T](self, call: Callable[[list[Record]], Awaitable[T]], records: list[Record]) -> T:
+        """Repeats the call until it succeeds. Each failure counts as an error of the first message, which waits for it."""
+
+        async def attempt() -> T:
+            try:
+                return await call(records)
+            except Exception as error:
+                self.is_repeating = True
+                span = self.processor.span(records[0].message)
+                span.fail(error)
+                span.end("error")
+                note_record(error, records[0].message.headers)
+                raise
+            finally:  # the reader may never need a connection again, and Django would keep it open
+                self.processor.style.close_connections()
+
+        result = await repeat(self.ending, attempt, is_fatal=lacks_inbox)
+        self.is_repeating = False
+        return result
+
+    def by_mark(self, records: list[Record]) -> list[tuple[Mark | None, list[Record]]]:
+        """Splits the records into runs, so that each has either no suspect, or only those of one partition."""
+        runs = groupby(records, lambda it: start if (start := self.partitions.get(it.key)) and start.is_suspect else None)
+        return [(partial(self.note_stored, start) if start else None, list(run)) for start, run in runs]
+
+    def note_stored(self, start: Start) -> None:
+        """Any thread can call it. The records that are marked already stay suspects."""
+        start.is_suspect, self.has_stored = False, True
 
 
-def partition_of(message: Message) -> str:
-    return place(message).rpartition("@")[0]
+def names_and_timestamps(records: list[Record]) -> tuple[list[str], list[int]]:
+    return [place(it.message) for it in records], [it.timestamp for it in records]
 
 
-def shortened(text: str, size: int) -> str:
-    return text.encode()[:size].decode(errors="ignore")
+def lacks_inbox(error: Exception) -> bool:
+    """Returns whether the inbox is missing, too old, or closed to this role. No repeat could help then."""
+    return sqlstate(error) in (*NOT_INSTALLED, NOT_ALLOWED) and not is_outage(error)

@@ -3,18 +3,18 @@
 The workers end at the stop. A job would then return without having run the records that it has stored at a third start (K3).
 """
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Awaitable, Callable
 
-from .._consumer import Async, Blocking, overrides, parts_of
 from .._inbox.message import Message
+from .._processing.processor import Processor
 from .._workers.leases import Leases
 
 
 class Stored:
-    def __init__(self, consumer: Blocking[Any] | Async[Any], is_halting: Callable[[], bool]) -> None:
-        self.consumer, self.is_halting = consumer, is_halting
-        self.processor, self.scheduler = parts_of(consumer).processor, parts_of(consumer).scheduler
+    def __init__(
+        self, processor: Processor, process: Callable[[Message], Awaitable[object]], is_aborted: Callable[[], bool]
+    ) -> None:
+        self.processor, self.process, self.is_aborted = processor, process, is_aborted
         self.leased: list[Message] = []  # what the last poll has returned, until that has an outcome
         self.is_finished = False
 
@@ -25,7 +25,7 @@ class Stored:
         been processed in between.
         """
         tried: set[int | None] = set()
-        while not self.is_halting():
+        while not self.is_aborted():
             self.leased = self.leased or await self.processor.poll(1)
             if not self.leased:
                 self.is_finished = True
@@ -38,11 +38,6 @@ class Stored:
                 return
             else:
                 tried.add(message.message_id)
-
-    async def process(self, message: Message) -> object:
-        if overrides(self.consumer, "process"):
-            return await self.processor.style.call(self.consumer.process, message)
-        return await self.scheduler.process(message)
 
     async def give_back(self) -> None:
         """If the lease of a cancelled message expired instead, the inbox would count that as a crash."""

@@ -16,6 +16,7 @@ from .._inbox.transaction import Arguments, Transaction
 from .._inbox.values import content, payload_size
 from .batch_size import SMALLEST, BatchSize
 from .processor import Job, Processor
+from .suspects import TakenSuspect
 from .telemetry import Span, with_trace
 from .variables import with_variables
 
@@ -95,6 +96,7 @@ class Batches:
             async with self.inbox.transactions.run(deadline, policy.isolation) as transaction:
                 has_begun = True
                 taken, own_lock_timeout = await self.inbox.take_batch(transaction, arrays(group))
+                refuse_suspects(group, taken)
                 for index, job in compress(enumerate(group), taken):
                     to_blame, reached, spans[index] = [job], index + 1, processor.span(job.message)
                     with spans[index]:
@@ -102,6 +104,8 @@ class Batches:
                 to_blame, reached = group, len(group)
                 if any(taken):  # COMMIT runs deferred triggers, which must not meet the batch's short lock_timeout
                     await self.inbox.done(transaction, own_lock_timeout)
+        except TakenSuspect:
+            return await self.store(group)
         except BaseException as error:
             if processor.is_interruption(error):
                 for span in spans.values():
@@ -126,6 +130,12 @@ class Batches:
             (spans.get(index) or processor.span(job.message)).end(outcome)
         return outcomes
 
+    async def store(self, group: list[Job]) -> list[Outcome]:
+        await self.processor.store_suspects(group)
+        for it in group:
+            self.processor.span(it.message).end("not_taken")
+        return ["not_taken"] * len(group)
+
     async def handle(self, transaction: Transaction, job: Job) -> None:
         start = time.monotonic()
         await self.processor.handlers.run(transaction, [job.message], in_batch=True)
@@ -139,6 +149,11 @@ class Batches:
         if self.size.falls >= FALLS_TO_LOG and not self.processor.has_logged_batches:
             self.processor.has_logged_batches = True
             log.warning("%s: batches keep failing, and are now seldom tried: the last one after %s", self.policy.name, reason)
+
+
+def refuse_suspects(group: list[Job], taken: list[bool]) -> None:
+    if any(it.mark for it in compress(group, taken)):
+        raise TakenSuspect
 
 
 def within_payload_limit(group: list[Job]) -> list[Job]:

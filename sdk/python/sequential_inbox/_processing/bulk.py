@@ -14,9 +14,10 @@ from .._inbox.errors import StricterIsolation, decision, is_conflict, log_text, 
 from .._inbox.isolation import Isolation
 from .._inbox.message import Message, Outcome
 from .batch_size import BatchSize
-from .batches import Batches, Single, arrays, within_payload_limit
+from .batches import Batches, Single, arrays, refuse_suspects, within_payload_limit
 from .policy import is_bulk
 from .processor import Job, Processor, Search, Stage, is_blameless
+from .suspects import TakenSuspect
 from .telemetry import Ending
 
 PARTS = 8
@@ -78,11 +79,15 @@ class Lists(Batches):
             with span:
                 async with self.inbox.transactions.run(deadline, isolation) as transaction:
                     if any(taken := await self.inbox.take_list(transaction, arrays(group))):
+                        refuse_suspects(group, taken)
                         stage = Stage.HANDLER
                         await processor.handlers.run(transaction, list(compress(messages, taken)), in_batch=False)
                         stage = Stage.DONE
                         await self.inbox.done(transaction)
                         stage = Stage.COMMIT
+        except TakenSuspect:
+            span.end("repeated")
+            return await self.store(group)
         except BaseException as error:
             if processor.is_interruption(error):
                 span.fail(error)

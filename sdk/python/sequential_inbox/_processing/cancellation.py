@@ -18,7 +18,6 @@ from dataclasses import dataclass, field
 from typing import Any, NoReturn
 
 from .._inbox.deadline import TICK_SECONDS
-from .._inbox.message import Message, Outcome
 from .._inbox.transaction import Transaction
 from .._styles.errands import Errand
 from .._styles.style import Style, Task, join
@@ -51,7 +50,6 @@ class WorkerState:
     is_cancelled: bool = False
     has_lost_connection: bool = False  # whether the last handler has failed because its connection was lost
     overdue_at: float = math.inf  # when the running handler outlives its lease
-    store_instead: Callable[[Message], Awaitable[Outcome]] | None = None  # while the Kafka loop looks for a crash's cause
     alarms: set[Callable[[], None]] = field(default_factory=set)  # cancel() calls them
     transactions: set[Transaction] = field(default_factory=set)  # those whose handler runs, or is being cancelled
 

@@ -34,11 +34,12 @@ from .._inbox.message import Message, Outcome, Postpone
 from .._inbox.transaction import Arguments, Database
 from .._inbox.values import as_stored, content, envelope
 from .._styles.style import Style
-from .cancellation import Cancelled, worker_of
+from .cancellation import Cancelled, caller_of, worker_of
 from .handler import HandlerRunner
 from .list_length import ListLength
 from .permits import Semaphore, semaphore_of
 from .policy import Policy
+from .suspects import Mark, TakenSuspect, current_mark
 from .telemetry import Span, with_trace
 from .turns import Turns
 from .variables import Variables, variables_of, with_variables
@@ -68,6 +69,7 @@ class Job:
     runs_alone: bool  # needs a transaction of its own
     isolation: Isolation | None  # the consumer's, or a stricter one that the handler has asked for outside of a list
     variables: Variables | None  # the context variables that `identify` has set
+    mark: Mark | None  # says that it must be stored instead of being run
     ends_part: bool = False  # is the last message of a part of a failed list, so the next list ends here
     hints: int = 0  # how often its lists were split only at the message that an error has named
     search: Search | None = None  # the one that its last failed list has started
@@ -135,7 +137,9 @@ class Processor:
         message = as_stored(given)
         is_polled = self._polled.get(id(given)) is given
         arguments = envelope(message) | ({} if is_polled else content(message))
-        return Job(message, arguments, is_polled, message.alone, self.policy.isolation, variables_of(given))
+        # If an override passes a message on to another consumer, that may have no workers to run it.
+        mark = mark if (mark := current_mark.get()) and caller_of(self.policy) and not is_polled else None
+        return Job(message, arguments, is_polled, message.alone, self.policy.isolation, variables_of(given), mark)
 
     def span(self, subject: Message | list[Message]) -> Span:
         return Span(self.policy.name, subject, is_worker=worker_of(self.policy) is not None)
@@ -168,6 +172,8 @@ class Processor:
         try:
             async with self.inbox.transactions.run(deadline, job.isolation) as transaction:
                 if is_taken := await self.inbox.take(transaction, arguments):
+                    if job.mark:
+                        raise TakenSuspect
                     stage = Stage.HANDLER
                     await self.handlers.run(transaction, [message], in_batch=False)
                     stage = Stage.DONE
@@ -176,6 +182,9 @@ class Processor:
             if job.isolation != self.policy.isolation:
                 self.turns.note_success()
             return "processed" if is_taken else "not_taken"
+        except TakenSuspect:
+            await self.store_suspects([job])
+            return "not_taken"
         except BaseException as error:
             if self.is_interruption(error) or (stage is Stage.TAKE and job.stays_untouched(error)):
                 raise
@@ -204,13 +213,27 @@ class Processor:
                 raise
             return outcome
 
-    async def store(self, given: Message, within: object) -> bool:
-        """Returns true if it has committed a new message that the workers will run."""
+    async def store(self, given: Message, within: object) -> None:
         message = as_stored(given)
         arguments = with_trace(envelope(message) | content(message))
-        if within is not None:  # an error aborts the caller's transaction, so it is the caller's to handle
+        if within is None:
+            await self._put(message, arguments)
+        else:  # an error aborts the caller's transaction, so it is the caller's to handle
             await self.inbox.put_within(within, arguments)
-            return False
+
+    async def store_suspects(self, jobs: list[Job]) -> None:
+        """Stores all messages of a transaction after TakenSuspect, because its rollback has also undone their buffering."""
+        for job in jobs:
+            try:
+                is_new = await self._put(job.message, with_trace(job.arguments))
+            except Exception as error:
+                note_record(error, job.message.headers)
+                raise
+            if is_new and job.mark:
+                job.mark()
+
+    async def _put(self, message: Message, arguments: Arguments) -> bool:
+        """Returns true if it has committed a new message that the workers will run."""
         try:
             return await self.inbox.put_alone(arguments)
         except Exception as error:

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from .._inbox.message import Message, Outcome
 from .._processing.batch_size import SMALLEST, BatchSize
 from .._processing.bulk import lists_or_batches
-from .._processing.cancellation import caller_of, worker_of
+from .._processing.cancellation import worker_of
 from .._processing.policy import is_bulk
 from .._processing.processor import Processor
 from .._workers.backpressure import MESSAGES_PER_WAIT, Backpressure
@@ -35,16 +35,12 @@ class Scheduler:
         return self.policy.concurrency > 1 or self.processor.semaphore().limit is not None
 
     async def process(self, message: Message) -> Outcome:
-        if (caller := caller_of(self.policy)) and caller.store_instead:
-            return await caller.store_instead(message)
         job = self.processor.prepare(message)
         outcome = await (deliver_with_permit(self.processor, job) if self._needs_permits() else self.processor.deliver(job))
         await self.tell_workers([outcome])
         return outcome
 
     async def process_batch(self, messages: Iterable[Message]) -> list[Outcome]:
-        if (caller := caller_of(self.policy)) and caller.store_instead:
-            return [await caller.store_instead(it) for it in messages]
         jobs = [self.processor.prepare(it) for it in messages]
         if self._needs_permits():
             outcomes = await ConcurrentCall(self.processor, self.reader_size, jobs).run()
@@ -67,9 +63,8 @@ class Scheduler:
             for left in range(stored, 0, -step):
                 await self.backpressure.yield_to_workers(min(left, step), is_bulk(self.policy))
 
-    async def put(self, message: Message, within: object) -> bool:
-        is_new = await self.processor.store(message, within)
+    async def put(self, message: Message, within: object) -> None:
+        await self.processor.store(message, within)
         for work in self.works.copy():
             work.trickle.interrupt()
             work.wake.set()
-        return is_new

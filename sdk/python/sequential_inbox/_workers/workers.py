@@ -67,6 +67,7 @@ class Workers:
         self.may_have_missed = False  # whether no poll has begun since ask_for_fresh_poll()
         self.last_context: str | None = None  # of the message that was finished last
         self.has_failed = False
+        self.reaches_inbox = False  # whether the last poll has succeeded, and no outage has shown since
         self.has_name = False
         self.has_leases = False  # true from just before a poll's COMMIT until the workers have its messages
 
@@ -151,6 +152,7 @@ class Workers:
                 if len(self.workers) == self.concurrency:
                     await self.sleep(math.inf)
                 elif not await self.leases.settle():
+                    self.reaches_inbox = False
                     gate.leave(self)  # this poller will not poll soon, so no suspect should wait for it
                     await self.style.wait(self.stopping, OUTAGE_SECONDS)
                 elif seconds := self.trickle.seconds_left():
@@ -245,12 +247,14 @@ class Workers:
             if not self.has_name:
                 await self.hold_name()
             due = await self.processor.poll(min(idle * size, MAX_MESSAGES), max(size, SHORTEST_RUN), self.accept_leases)
+            self.reaches_inbox = True
             return [self.processor.prepare(it) for it in due]
         except Cancelled:
             return []
         except NameInUse:
             raise
         except Exception as error:
+            self.reaches_inbox = False
             if sqlstate(error) in NOT_INSTALLED and not is_outage(error):
                 raise RuntimeError(f"the inbox is not installed in the schema {self.policy.schema!r}") from error
             if sqlstate(error) == NOT_ALLOWED and not is_outage(error):  # a refused login has it too

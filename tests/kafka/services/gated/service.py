@@ -96,6 +96,15 @@ def print_outcomes():
     metrics.set_meter_provider(Provider())
 
 
+def print_readiness(orders):
+    was_ready = None
+    while True:
+        if (is_ready := orders.is_ready()) != was_ready:
+            os.write(1, b"ready: true.\n" if is_ready else b"ready: false.\n")
+            was_ready = is_ready
+        time.sleep(0.05)
+
+
 def run(base, pool, handle, handle_list):
     orders = type("Orders", (ReportsStop, base), {})(
         pool,
@@ -108,6 +117,8 @@ def run(base, pool, handle, handle_list):
         lease=timedelta(seconds=int(env.get("LEASE_SECONDS", "30"))),
         shutdown_timeout=timedelta(seconds=int(env.get("SHUTDOWN_SECONDS", "1"))),
     )
+    if "LOG_READINESS" in env:
+        threading.Thread(target=print_readiness, args=[orders], daemon=True).start()
     config = {"bootstrap.servers": env["BROKERS"], "group.id": env["GROUP"], **json.loads(env["KAFKA_OPTIONS"])}
     return consume(orders, config, env["TOPIC"].split(","), identify=identify, finish_on_stop="FINISH_ON_STOP" in env)
 
