@@ -166,7 +166,7 @@ class Schedule:
             self.is_failing = True
             return True
 
-    def may_warn(self) -> bool:
+    def is_warning_due(self) -> bool:
         """Is true at most once a second."""
         with self.lock:
             if (now := time.monotonic()) < self.warned_at + REPEAT_SECONDS:

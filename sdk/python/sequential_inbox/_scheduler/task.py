@@ -62,7 +62,7 @@ class ShareRunner:
                     await self.pause_after_refusal(share, error)
                 else:
                     self.schedule.set_aside(share, error)
-                    self.warn(error)
+                    self.report(error)
                     self.style.close_connections()  # Django would keep one that has broken
         except BaseException as error:  # if SystemExit escaped from a task, it would end the event loop
             self.loop.fail(error)
@@ -124,8 +124,8 @@ class ShareRunner:
             span = self.processor.span(message)
             span.fail(error)
             span.end("error")
-            self.warn(error)
+            self.report(error)
 
-    def warn(self, error: Exception) -> None:
-        if self.schedule.may_warn():
+    def report(self, error: Exception) -> None:
+        if self.schedule.is_warning_due():
             self.loop.warn_of_repeat(error)
