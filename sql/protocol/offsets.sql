@@ -147,6 +147,7 @@ DECLARE
     note      @extschema@.inbox_offset_note;
 BEGIN
     PERFORM @extschema@._inbox_check_consumer(consumer);
+    PERFORM @extschema@._inbox_check_text('next_records', cardinality(next_records)::text, 20);
     period := @extschema@._inbox_note_period(consumer);
     day := least(period, '24 hours');
     note.consumer := consumer;

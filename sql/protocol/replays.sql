@@ -126,9 +126,9 @@ DECLARE
         ORDER BY n.noted_at DESC LIMIT 1);
 BEGIN
     RETURN format(
-        'consumer "%s" has read the record %s before, and has forgotten its id since, so it could run twice. To go on, '
-        'reset the group to the offset %s in that partition. To run such records on purpose, call: '
-        'SELECT %s.inbox_allow_replay(%L, %L)',
+        'consumer "%s" has read the record %s before, and has forgotten its id since, so it could run twice. It is '
+        'older than the retention. To go on, reset the group to the offset %s in that partition. To run such records '
+        'on purpose, call: SELECT %s.inbox_allow_replay(%L, %L)',
         name, record, place,
         (SELECT c.relnamespace::regnamespace FROM pg_class c WHERE c.oid = '@extschema@.inbox_offset_note'::regclass),
         name, parts.topic);

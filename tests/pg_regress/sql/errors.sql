@@ -10,6 +10,8 @@ CREATE TEMP VIEW argument AS
         CASE p.proargnames[n]
             WHEN 'access' THEN 'monitor' WHEN 'attributes' THEN '{}' WHEN 'message_ids' THEN '{errors}'
             WHEN 'message_type' THEN 'e1' WHEN 'retention' THEN '1 day' WHEN 'role_name' THEN current_user
+            WHEN 'records' THEN '{t-0@1}' WHEN 'next_records' THEN '{t-0@1}' WHEN 'timestamps' THEN '{1}'
+            WHEN 'ids' THEN '{e}' WHEN 'contexts' THEN '{c}' WHEN 'types' THEN '{e1}'
             WHEN 'sequence_instance_id' THEN current_setting('errors.instance')
             ELSE CASE p.proargtypes[n - 1]::regtype::text
                 WHEN 'uuid' THEN 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11' WHEN 'bigint' THEN '-1' WHEN 'boolean' THEN 'true' ELSE 'errors' END
@@ -24,7 +26,7 @@ CREATE FUNCTION state_with(called oid, changed integer, value text) RETURNS text
     FROM argument a WHERE a.function = called
 $$;
 
--- NULL is 22004, except for the context of inbox_receive() and the reason of a skip. An empty name or id is 22023, and a long one 22001.
+-- NULL is 22004, except for what a message can lack, a group's name, and the reason of a skip. An empty name or id is 22023, and a long one 22001.
 -- Only these calls fail with valid values: this sequence has an instance and no positions, and its type needs the instance.
 SELECT DISTINCT function::regprocedure, state_with(function, 0, NULL) FROM argument WHERE state_with(function, 0, NULL) IS NOT NULL ORDER BY 2, 1;
 SELECT function::regprocedure, name FROM argument WHERE state_with(function, n, NULL) IS DISTINCT FROM '22004' ORDER BY function::regprocedure::text;
