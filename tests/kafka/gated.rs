@@ -9,7 +9,9 @@ mod crashes;
 mod lists;
 mod offsets;
 mod order;
+mod readiness;
 mod records;
+mod replays;
 mod stalls;
 mod stopping;
 

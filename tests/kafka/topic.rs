@@ -83,8 +83,12 @@ impl Topic {
 
     /// Each of the brokers has a replica.
     pub fn create_on(brokers: &str, name: &str, group: &str) -> Self {
+        Self::create_with(PARTITIONS, brokers, name, group)
+    }
+
+    fn create_with(partitions: i32, brokers: &str, name: &str, group: &str) -> Self {
         let replicas = brokers.split(',').count().try_into().unwrap();
-        let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(replicas));
+        let topic = NewTopic::new(name, partitions, TopicReplication::Fixed(replicas));
         let created = administer(brokers, async |admin, options| {
             admin.create_topics([&topic], options).await
         });
@@ -115,6 +119,15 @@ impl Topic {
         wait_for("an empty topic without offsets", || {
             let is_empty = (0..PARTITIONS).all(|it| self.end_of(it) == Ok(0));
             (is_empty && self.is_acknowledged()).then_some(())
+        });
+    }
+
+    /// Replaces the topic with one that has only the partition 0, so that a second member gets nothing.
+    pub fn shrink_to_one_partition(&mut self) {
+        self.delete();
+        *self = Self::create_with(1, &self.brokers, &self.name, &self.group);
+        wait_for("a topic with one partition", || {
+            (self.end_of(0).is_ok() && self.end_of(1).is_err()).then_some(())
         });
     }
 

@@ -1,6 +1,6 @@
 //! A message as the arguments of the SQL functions.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::atomic::AtomicBool};
 
 use super::{
     driver::Value,
@@ -26,6 +26,9 @@ pub(crate) struct Delivery<'a, 'm> {
     /// Whether a poll has returned the message.
     #[cfg_attr(not(feature = "consumer"), expect(dead_code))]
     pub(crate) is_leased: bool,
+    /// The `suspicion` of its job.
+    #[cfg_attr(not(feature = "consumer"), expect(dead_code))]
+    pub(crate) suspicion: Option<&'a AtomicBool>,
 }
 
 impl<'a, 'm> Delivery<'a, 'm> {
@@ -52,6 +55,7 @@ impl<'a, 'm> Delivery<'a, 'm> {
             headers: (!is_stored).then(|| headers(&message.headers)).flatten(),
             is_stored,
             is_leased,
+            suspicion: None,
         }
     }
 

@@ -129,6 +129,8 @@ pub(crate) struct ServerReport<'e> {
     keeps_session: bool,
     #[cfg_attr(not(feature = "consumer"), expect(dead_code))]
     pub(crate) has_position: bool,
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
+    pub(crate) constraint: Option<&'e str>,
 }
 
 /// Returns an error and its causes.
@@ -162,6 +164,7 @@ pub(crate) fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<S
                 sqlstate: error.code().code(),
                 keeps_session: error.parsed_severity() == Some(Severity::Error),
                 has_position: error.position().is_some(),
+                constraint: error.constraint(),
             });
         }
         #[cfg(feature = "sqlx")]
@@ -172,6 +175,7 @@ pub(crate) fn server_report<'e>(error: &'e (dyn StdError + 'static)) -> Option<S
                 sqlstate: error.code(),
                 keeps_session: error.severity() == PgSeverity::Error,
                 has_position: error.position().is_some(),
+                constraint: error.constraint(),
             });
         }
         let _ = error;

@@ -21,6 +21,7 @@ use tracing::warn;
 
 use super::{
     lookup::{Lookup, list_of},
+    membership::Membership,
     offsets::{Offsets, Place},
 };
 
@@ -35,6 +36,9 @@ pub(super) struct Group {
     pub(super) is_closing: AtomicBool,
     /// The topics that were created again, each with whether its assigned partitions must still be rewound.
     pub(super) new_topics: Mutex<HashMap<String, bool>>,
+    /// Whether librdkafka has logged the id of a topic, or the loop has warned that it has not.
+    pub(super) has_topic_id: AtomicBool,
+    pub(super) membership: Membership,
 }
 
 impl Group {
@@ -43,6 +47,7 @@ impl Group {
         kafka: &(impl Consumer<C> + Sync),
         rebalance: &Rebalance<'_>,
     ) {
+        self.membership.note(rebalance, kafka.assignment_lost());
         match rebalance {
             Rebalance::Assign(_) if self.is_closing.load(Relaxed) => {}
             Rebalance::Assign(partitions) => self.assign(kafka, partitions),
@@ -79,6 +84,16 @@ impl Group {
                 let place = (it.topic(), it.partition());
                 self.offsets.lock().note_position(place, position);
             }
+        }
+    }
+
+    /// librdkafka logs a topic's id before it fetches from that topic, so call this when a record has come.
+    pub(super) fn check_topic_ids(&self) {
+        if !self.has_topic_id.swap(true, Relaxed) {
+            warn!(
+                consumer = self.consumer,
+                "librdkafka has not logged the id of a topic, so the loop may not notice if a topic is created again"
+            );
         }
     }
 

@@ -13,7 +13,10 @@
 //! 5. A partition without tickets also passes the markers of transactions, which the loop never gets. Otherwise Kafka's
 //!    retention would make the offset of a quiet partition invalid.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    mem,
+};
 
 /// A topic and one of its partitions.
 pub(super) type Place<'t> = (&'t str, i32);
@@ -25,6 +28,15 @@ pub(super) struct Ticket {
     partition: usize,
     /// How many records of that partition were read before.
     number: usize,
+    /// Whether it is the first record since its partition was assigned or rewound.
+    pub(super) is_first: bool,
+}
+
+/// An offset that the inbox does not have yet.
+pub(super) struct Note {
+    partition: usize,
+    offset: i64,
+    pub(super) next_record: String,
 }
 
 #[derive(Default)]
@@ -52,6 +64,10 @@ struct Partition {
     next_to_read: i64,
     /// Whether the library's position can still be one of an earlier topic of the same name.
     is_rewinding: bool,
+    /// Whether a record was read since the last assignment, and in this era.
+    has_read: bool,
+    /// The offset that the inbox has got last. `None` if no message of this partition has reached the inbox.
+    noted: Option<i64>,
 }
 
 #[derive(Default, PartialEq)]
@@ -70,7 +86,7 @@ struct Record {
 
 impl Partition {
     fn begin_era(&mut self) {
-        self.era += 1;
+        (self.era, self.has_read) = (self.era + 1, false);
         (self.reached, self.stored) = (None, None);
     }
 
@@ -119,6 +135,7 @@ impl Offsets {
             partition.begin_era();
         }
         (partition.state, partition.is_rewinding) = (State::Assigned, false);
+        partition.has_read = false;
         (partition.stored, partition.next_to_read) = (committed, committed.unwrap_or(0));
         if start.is_some() && partition.records.is_empty() {
             partition.reached = start;
@@ -182,6 +199,7 @@ impl Offsets {
         Ticket {
             partition: index,
             number,
+            is_first: !mem::replace(&mut partition.has_read, true),
         }
     }
 
@@ -204,6 +222,31 @@ impl Offsets {
             {
                 partition.stored = Some(offset);
             }
+        }
+    }
+
+    /// From now on, the inbox gets the offsets of this ticket's partition.
+    pub(super) fn begin_notes(&mut self, ticket: &Ticket) {
+        self.partitions[ticket.partition].noted.get_or_insert(0);
+    }
+
+    /// A revoked partition counts too, because its next owner notes nothing until it gets a record.
+    pub(super) fn notes_due(&self) -> Vec<Note> {
+        let note_of = |(partition, it): (usize, &Partition)| {
+            let (offset, (topic, number)) = (it.reached?, &it.place);
+            (offset != it.noted? && it.state != State::Lost).then(|| Note {
+                partition,
+                offset,
+                next_record: format!("{topic}-{number}@{offset}"),
+            })
+        };
+        let partitions = self.partitions.iter().enumerate();
+        partitions.filter_map(note_of).collect()
+    }
+
+    pub(super) fn have_noted(&mut self, notes: Vec<Note>) {
+        for note in notes {
+            self.partitions[note.partition].noted = Some(note.offset);
         }
     }
 

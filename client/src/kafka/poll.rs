@@ -49,5 +49,8 @@ pub(super) async fn next_poll<'k>(
             Err(_) => {}
         }
     }
+    if !records.is_empty() {
+        group.check_topic_ids();
+    }
     Ok(records.into_iter().unzip())
 }

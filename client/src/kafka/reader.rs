@@ -11,17 +11,21 @@ use super::{
     Error,
     advice::warn_of_repeat,
     backlog::Backlog,
+    calls,
     context::Client,
     offsets::Ticket,
     poll::next_poll,
     record::{self, Interruption},
-    suspects::Suspects,
+    starts::{Starts, stamped},
     watch::Watch,
 };
 use crate::{
     consumer::{Consumer, Pool},
-    inbox::{error::HandlerError, message::Message},
-    processing::telemetry::count_ignored,
+    inbox::{driver::Nesting, error::HandlerError, message::Message},
+    processing::{
+        failure::Failure,
+        telemetry::{Observation, count_ignored},
+    },
     scheduler::dispatcher::{PAUSE, lacks_sequence},
 };
 
@@ -43,7 +47,7 @@ pub(super) struct Reader<'r, I, C: ConsumerContext + 'static, P: Pool> {
     pub(super) backlog: Option<&'r Backlog<P>>,
     pub(super) ending: &'r Ending,
     pub(super) watch: Watch<'r>,
-    pub(super) suspects: Suspects<'r>,
+    pub(super) starts: Starts,
 }
 
 impl<I, C, P> Reader<'_, I, C, P>
@@ -53,8 +57,8 @@ where
     P: Pool,
 {
     /// Passes each poll to the dispatcher. Without one, it finishes each poll before it reads the next. Returns
-    /// whether it has stored suspects.
-    pub(super) async fn run(mut self) -> Result<bool, Error> {
+    /// how many messages it has read under suspicion.
+    pub(super) async fn run(mut self) -> Result<usize, Error> {
         let (kafka, Ending { stop, halt }) = (self.kafka, self.ending);
         // A poll fills a list or a batch, but never waits for more records.
         let full_size = self.consumer.runner.policy.batch_size.max(100);
@@ -77,7 +81,7 @@ where
             halt.run_until_cancelled(backlog.dispatcher.wait_until_empty())
                 .await;
         }
-        Ok(self.suspects.has_had_any())
+        Ok(self.starts.suspects)
     }
 
     async fn pass_poll(
@@ -92,6 +96,9 @@ where
             let (first, others) = rest.split_at(messages.len());
             rest = others;
             let tickets = Vec::from_iter(tickets.drain(..first.len()));
+            for (record, _) in first.iter().zip(&tickets).filter(|it| it.1.is_first) {
+                self.starts.restart(record);
+            }
             let wanted = self.finish_ignored(first, messages, tickets);
             self.pass_messages(wanted).await?;
             match interruption {
@@ -102,7 +109,6 @@ where
                 None => {}
             }
         }
-        self.suspects.end_poll();
         Ok(())
     }
 
@@ -148,42 +154,102 @@ where
         wanted
     }
 
-    /// Stores the suspects, and then runs the other messages.
     async fn pass_messages(&mut self, wanted: Vec<Wanted<'_>>) -> Result<(), Error> {
         let (consumer, offsets) = (self.consumer, &self.kafka.context().group.offsets);
-        let records = Vec::from_iter(wanted.iter().map(|it| it.0));
-        self.suspects
-            .count_starts(&records, consumer, &self.ending.stop)
-            .await;
-        let (mut others, mut their_tickets) = (Vec::new(), Vec::new());
-        for (record, message, ticket) in wanted {
-            if !self.suspects.contains(record) {
-                others.push(message);
-                their_tickets.push(ticket);
-                continue;
-            }
-            let Some(is_new) = self.repeat(|| consumer.put_if_new(&message)).await? else {
-                return Ok(());
-            };
-            if is_new {
-                self.suspects.note_new(record);
-            }
-            offsets.lock().finish([ticket]);
-        }
-
-        if others.is_empty() {
+        // A test runs the same records again on purpose.
+        let is_test = consumer.runner.policy.nesting == Nesting::Savepoint;
+        let may_run = is_test || self.start(&wanted).await? && self.check(&wanted).await?;
+        if !may_run || wanted.is_empty() {
             return Ok(());
         }
+
+        let (mut messages, mut tickets) = (Vec::new(), Vec::new());
+        for (record, message, ticket) in wanted {
+            messages.push((message, self.starts.suspicion_of(record)));
+            tickets.push(ticket);
+        }
+        let jobs = || {
+            Vec::from_iter(messages.iter().map(|(message, suspicion)| {
+                let mut job = consumer.runner.job(message);
+                job.suspicion.clone_from(suspicion);
+                job
+            }))
+        };
         if let Some(backlog) = self.backlog {
-            backlog.dispatcher.add(&others, their_tickets);
+            backlog.dispatcher.add(jobs(), tickets);
         } else if self
-            .repeat(|| consumer.process_batch(&others))
+            .repeat(|| consumer.process_jobs(jobs()))
             .await?
             .is_some()
         {
-            offsets.lock().finish(their_tickets);
+            offsets.lock().finish(tickets);
         }
         Ok(())
+    }
+
+    /// Counts a start for each partition whose first message is among these. Returns `false` if the halt comes first.
+    async fn start(&mut self, wanted: &[Wanted<'_>]) -> Result<bool, Error> {
+        let firsts = Vec::from_iter(wanted.iter().filter(|it| self.starts.begins_at(it.0)));
+        let Some((_, oldest, _)) = firsts.first() else {
+            return Ok(true);
+        };
+        let (runner, Starts { group, reader, .. }) = (&self.consumer.runner, &self.starts);
+        let records = Vec::from_iter(firsts.iter().map(|it| stamped(it.0)));
+        let call = || calls::start_reading(runner, group, reader, &records);
+        let Some(starts) = self.ask_inbox(oldest, call).await? else {
+            return Ok(false);
+        };
+        for ((record, _, ticket), start) in firsts.into_iter().zip(starts) {
+            self.starts.note(record, start, &runner.policy.name);
+            let offsets = &self.kafka.context().group.offsets;
+            offsets.lock().begin_notes(ticket);
+        }
+        Ok(true)
+    }
+
+    /// Fails if one of these records could run twice. Returns `false` if the halt comes first.
+    async fn check(&self, wanted: &[Wanted<'_>]) -> Result<bool, Error> {
+        let old = Vec::from_iter(
+            wanted
+                .iter()
+                .filter(|it| self.starts.may_be_forgotten(it.0)),
+        );
+        let Some((_, oldest, _)) = old.first() else {
+            return Ok(true);
+        };
+        let runner = &self.consumer.runner;
+        let records = Vec::from_iter(old.iter().map(|it| stamped(it.0)));
+        let jobs = Vec::from_iter(old.iter().map(|it| runner.job(&it.1)));
+        let call = || calls::check_replay(runner, &records, &jobs);
+        match self.ask_inbox(oldest, call).await? {
+            Some(Some(text)) => Err(Error::Forgotten { text }),
+            answer => Ok(answer.is_some()),
+        }
+    }
+
+    /// Repeats a call that the messages from `oldest` on wait for. Each failure counts as an error of that message, and
+    /// the loop is not ready until the call succeeds. Returns `None` if the halt comes first.
+    async fn ask_inbox<T, F: Future<Output = Result<T, crate::Error>>>(
+        &self,
+        oldest: &Message<'_>,
+        call: impl Fn() -> F,
+    ) -> Result<Option<T>, Error> {
+        let (runner, halt) = (&self.consumer.runner, &self.ending.halt);
+        let mut unready = None;
+        while let Some(result) = halt.run_until_cancelled(call()).await {
+            let error = match result {
+                Ok(answer) => return Ok(Some(answer)),
+                Err(error) if error.is_misconfiguration() => return Err(error.into()),
+                Err(error) => error,
+            };
+            unready.get_or_insert_with(|| runner.shared.unready.add());
+            let job = runner.job(oldest);
+            Observation::start(&runner.policy, &job.delivery())
+                .end(None, Some(&Failure::of(&error)));
+            warn_of_repeat(&runner.policy, &error);
+            halt.run_until_cancelled(time::sleep(PAUSE)).await;
+        }
+        Ok(None)
     }
 
     /// Repeats a call until it succeeds. Returns `None` if the halt comes first.

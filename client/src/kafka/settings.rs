@@ -71,6 +71,11 @@ pub(super) fn starts_at_end(config: &ClientConfig) -> Result<bool, Error> {
     Ok(reset.trim_end_matches('\0') == "largest")
 }
 
+pub(super) fn has_classic_protocol(config: &ClientConfig) -> Result<bool, Error> {
+    let protocol = config.create_native_config()?.get("group.protocol")?;
+    Ok(protocol.trim_end_matches('\0') == "classic")
+}
+
 /// Returns how long a broker may keep a fetch waiting.
 pub(super) fn fetch_wait(config: &ClientConfig) -> Result<Duration, Error> {
     let millis = config.create_native_config()?.get("fetch.wait.max.ms")?;

@@ -22,12 +22,13 @@ use crate::{
 /// Takes at most what is left of the `shutdown_timeout`.
 pub(super) async fn finish<P: Pool>(
     consumer: &Consumer<P>,
+    most_messages: usize,
     stopped_at: Instant,
 ) -> Result<(), Error> {
     let policy = &consumer.runner.policy;
     let limit = policy.shutdown_timeout.unwrap_or(Duration::MAX);
     let mut leased = None;
-    let running = run_due(consumer, &mut leased);
+    let running = run_due(consumer, most_messages, &mut leased);
     if let Ok(result) = timeout(limit.saturating_sub(stopped_at.elapsed()), running).await {
         return result;
     }
@@ -50,10 +51,14 @@ pub(super) async fn finish<P: Pool>(
 /// would always be due, so it also ends when one comes again, and none has been processed in between.
 async fn run_due<P: Pool>(
     consumer: &Consumer<P>,
+    most_messages: usize,
     leased: &mut Option<Message<'static>>,
 ) -> Result<(), Error> {
     let mut tried = HashSet::new();
-    while let Some(message) = consumer.poll(1).await?.pop() {
+    for _ in 0..most_messages {
+        let Some(message) = consumer.poll(1).await?.pop() else {
+            break;
+        };
         let record = message.record;
         if consumer.process(leased.insert(message)).await? == Outcome::Processed {
             tried.clear();

@@ -26,6 +26,18 @@ impl Error {
         }
     }
 
+    /// Returns whether a call of the inbox has failed because of a wrong configuration, so that no repeat can help.
+    pub(crate) fn is_misconfiguration(&self) -> bool {
+        match self.sqlstate().and_then(|it| it.get(..2)) {
+            // The database is missing.
+            Some("3D") => true,
+            // An invalid argument, or a missing schema, object or privilege. A refused login can have the same
+            // SQLSTATE, but may only be maintenance.
+            Some("22" | "3F" | "42") => !self.needs_new_connection(),
+            _ => false,
+        }
+    }
+
     /// Returns whether the server refuses the inbox's writes, as a demoted primary does.
     pub(crate) fn is_read_only(&self) -> bool {
         self.of_inbox().and_then(Self::sqlstate) == Some("25006")

@@ -1,5 +1,7 @@
 //! A message on its way through the processor.
 
+use std::sync::{Arc, atomic::AtomicBool};
+
 use super::{failure::Failure, marks::Marks};
 use crate::inbox::{delivery::Delivery, message::Message, protocol::Polled};
 
@@ -17,6 +19,9 @@ pub(crate) struct Job<'m> {
     /// Whether the last transaction that began with it has met a deadlock or a serialization failure.
     pub(crate) has_conflicted: bool,
     pub(crate) marks: Marks,
+    /// Set if the message comes from a broker and may crash the process. It is then stored instead of run (K3). The flag
+    /// belongs to its partition, and is cleared when a new message has been stored.
+    pub(crate) suspicion: Option<Arc<AtomicBool>>,
 }
 
 #[derive(Debug)]
@@ -44,6 +49,7 @@ impl<'m> Job<'m> {
             has_lost_connection: false,
             has_conflicted: false,
             marks: Marks::default(),
+            suspicion: None,
         }
     }
 
@@ -57,6 +63,7 @@ impl<'m> Job<'m> {
     pub(crate) fn delivery(&self) -> Delivery<'_, 'm> {
         let mut delivery = Delivery::with(&self.message, self.is_leased);
         delivery.context.take_if(|_| !self.is_ordered);
+        delivery.suspicion = self.suspicion.as_deref();
         delivery
     }
 
@@ -70,6 +77,7 @@ impl<'m> Job<'m> {
             has_lost_connection: self.has_lost_connection,
             has_conflicted: self.has_conflicted,
             marks: self.marks,
+            suspicion: self.suspicion,
         }
     }
 

@@ -19,6 +19,9 @@ pub(crate) struct Shared {
     pub(crate) running: Running,
     /// The Kafka loops' running calls of `identify`.
     pub(crate) identifying: StartTimes,
+    /// The running Kafka loops, and each present reason why one of them is not ready.
+    pub(crate) loops: StartTimes,
+    pub(crate) unready: StartTimes,
     /// The reasons for which the client has already warned that a list has failed without a bad message.
     pub(crate) logged_reasons: Mutex<HashSet<String>>,
     pub(crate) has_warned_of_test_pool: AtomicBool,

@@ -20,7 +20,7 @@ use super::{
     runner::Runner,
 };
 use crate::{
-    inbox::{error::Error, message::Message},
+    inbox::error::{Error, server_report},
     processing::{
         bulk::{DEFAULT_LIST, MESSAGES_PER_TASK},
         job::Job,
@@ -141,8 +141,8 @@ impl<P: Pool, T: Send + 'static> Dispatcher<P, T> {
         })
     }
 
-    pub(crate) fn add(&self, messages: &[Message<'_>], tickets: Vec<T>) {
-        let jobs = messages.iter().map(|it| self.runner.job(it).into_owned());
+    pub(crate) fn add(&self, jobs: Vec<Job<'_>>, tickets: Vec<T>) {
+        let jobs = jobs.into_iter().map(Job::into_owned);
         let arrivals = Vec::from_iter(jobs.zip(tickets).map(arrival_of));
         self.change(|state| arrivals.into_iter().for_each(|it| state.queue.add(it)));
     }
@@ -281,10 +281,9 @@ impl<P: Pool, T: Send + 'static> Dispatcher<P, T> {
 
 /// Returns whether the inbox has refused a message because its context has no declared sequence. No repeat cures that.
 pub(crate) fn lacks_sequence(error: &Error) -> bool {
-    // The application's own hooks and policies can raise this SQLSTATE too.
-    error.of_inbox().is_some_and(|it| {
-        it.sqlstate() == Some("42704") && it.to_string().contains("is not declared")
-    })
+    // The application's own hooks and policies can raise its SQLSTATE, 42704, too.
+    let report = error.of_inbox().and_then(|it| server_report(it));
+    report.is_some_and(|it| it.constraint == Some("inbox_declared"))
 }
 
 fn arrival_of<T>((job, ticket): (Job<'static>, T)) -> Arrival<Job<'static>, T> {

@@ -1,12 +1,15 @@
 //! A record that crashes the process becomes a dead letter without an operator (K3).
 
+use inbox_test_support::inbox::Session;
+
 use super::{Scene, scenes, series};
 
 scenes!(
     a_crashing_record_becomes_a_dead_letter,
     the_third_start_stores_up_to_a_poll_with_a_new_message,
     the_third_start_stores_without_concurrency,
-    starts_are_counted_under_the_longest_name,
+    a_third_reader_runs_other_keys_beside_a_slow_record,
+    suspects_that_are_duplicates_share_a_transaction,
 );
 
 /// Stands for the 30 seconds after which the leases of a dead process expire.
@@ -89,8 +92,51 @@ fn the_third_start_stores_without_concurrency(scene: &mut Scene) {
     the_third_start_stores_up_to_a_poll_with_a_new_message(scene);
 }
 
-/// The name of the consumer that counts the starts would be too long.
-fn starts_are_counted_under_the_longest_name(scene: &mut Scene) {
-    scene.set("CONSUMER", "é".repeat(256));
-    the_third_start_stores_up_to_a_poll_with_a_new_message(scene);
+/// Stops the only instance, and lets the next one be the third at the first record of the partition 0.
+fn stop_before_third_start(scene: &mut Scene) {
+    scene.stop();
+    scene.execute("UPDATE inbox._inbox_start SET readers = '{first, second}'");
+    scene.topic.reset_offset(0, 0);
+}
+
+/// The test holds the claim of the slow record, as the partition's last owner does while its handler runs.
+fn a_third_reader_runs_other_keys_beside_a_slow_record(scene: &mut Scene) {
+    let mut owner = Session::new(&scene.database);
+    owner.run("BEGIN; SELECT inbox.inbox_take('orders', 'a-0', 'a', '1')");
+    scene.send_ids(0, "a-0");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&owner);
+    stop_before_third_start(scene);
+    scene.send_ids(0, "b-0 c-0");
+    scene.start_instance();
+    scene.wait_for_log("this is the third start", 1);
+    scene.wait_for_effects("b-0 c-0");
+    drop(owner);
+    scene.wait_for_effects("a-0 b-0 c-0");
+}
+
+/// The commits of the scene's database. A session reports its own at the latest when it ends.
+fn commits(scene: &mut Scene) -> i64 {
+    scene.end_sessions("instance%");
+    scene.value("SELECT xact_commit FROM pg_stat_database WHERE datname = current_database()")
+}
+
+/// The scene waits only for Kafka meanwhile, so that it commits nothing itself.
+fn suspects_that_are_duplicates_share_a_transaction(scene: &mut Scene) {
+    scene.set("LIST_SIZE", 100);
+    scene.send_ids(0, &series("", 1000));
+    scene.start_instance();
+    scene.wait_for_offset(0, 1000);
+    stop_before_third_start(scene);
+
+    scene.execute("SELECT pg_stat_force_next_flush()");
+    let before = commits(scene);
+    scene.start_instance();
+    scene.wait_for_offset(0, 1000);
+    assert!(scene.stop().contains("this is the third start"));
+    let commits = commits(scene) - before;
+    assert!(
+        commits < 500,
+        "1,000 duplicates took {commits} transactions"
+    );
 }

@@ -17,6 +17,7 @@ scenes!(
     latest_loses_nothing_at_a_restart,
     latest_loses_nothing_without_concurrency,
     latest_gives_added_partitions_an_offset,
+    a_member_without_partitions_notices_a_new_topic,
     a_removal_before_the_first_commit_leaves_no_lag,
     old_records_move_no_offset_after_a_removal,
     old_records_move_the_offset_after_a_rebalance,
@@ -70,6 +71,27 @@ fn latest_gives_added_partitions_an_offset(scene: &mut Scene) {
     scene.wait_for_offset(0, 0);
     scene.topic.double_partitions();
     scene.wait_for_offset(23, 0);
+}
+
+/// With `latest`, it would otherwise start behind the new topic's records. Both members are frozen until those are sent.
+fn a_member_without_partitions_notices_a_new_topic(scene: &mut Scene) {
+    scene.topic.shrink_to_one_partition();
+    scene.set_option("auto.offset.reset", "fallbackMode", "latest");
+    scene.set_option("topic.metadata.refresh.interval.ms", "metadataMaxAge", 1000);
+    for _ in 0..2 {
+        scene.start_instance();
+        scene.wait_for_group();
+    }
+    scene.wait_for_offset(0, 0);
+    let signal = |scene: &Scene, signal| scene.instances.iter().for_each(|it| it.signal(signal));
+    signal(scene, Signal::SIGSTOP);
+    scene.topic.create_again();
+    for partition in 0..12 {
+        scene.send_ids(partition, &format!("key{partition}-0"));
+    }
+    signal(scene, Signal::SIGCONT);
+    scene.wait_for_rows("reservation", 12);
+    assert!(!scene.stop().contains("has not logged the id"));
 }
 
 /// For a while after a broker has died, Kafka still names it as a leader. The mock cluster stays in that state.

@@ -92,6 +92,10 @@ fn without_logins(scene: &mut Scene, meanwhile: impl FnOnce(&mut Scene)) {
     scene.set("POOL_SECONDS", 1); // psycopg's pool reports a refusal only as its timeout
     scene.start_instance();
     scene.wait_for_group();
+    during_outage(scene, meanwhile);
+}
+
+pub(super) fn during_outage(scene: &mut Scene, meanwhile: impl FnOnce(&mut Scene)) {
     let name = scene.settings.database.clone();
     let mut server =
         Client::connect(&scene.settings.url.replace(&name, "postgres"), NoTls).unwrap();
@@ -112,14 +116,19 @@ fn without_logins(scene: &mut Scene, meanwhile: impl FnOnce(&mut Scene)) {
     allow_logins(true);
 }
 
+/// The partition has had a record before, so its messages are queued, and do not wait for the count of a start.
 fn an_outage_is_repeated_in_order_and_stores_nothing(scene: &mut Scene) {
-    without_logins(scene, |scene| {
+    scene.set("POOL_SECONDS", 1);
+    scene.send_ids(0, "first-0");
+    scene.start_instance();
+    scene.wait_for_offset(0, 1);
+    during_outage(scene, |scene| {
         scene.send_ids(0, "a-0 b-0 a-1 c-0 b-1 a-2");
         scene.wait_for_log("will be repeated", 3);
-        assert_eq!(scene.topic.committed(0).unwrap_or(0), 0);
+        assert_eq!(scene.topic.committed(0), Some(1));
     });
-    scene.wait_for_offset(0, 6);
-    assert_eq!(scene.effects(), "a-0 a-1 a-2 b-0 b-1 c-0");
+    scene.wait_for_offset(0, 7);
+    assert_eq!(scene.effects(), "a-0 a-1 a-2 b-0 b-1 c-0 first-0");
     assert_eq!(scene.ever_stored(), [""; 0]);
 }
 

@@ -11,7 +11,7 @@ scenes!(
     the_shutdown_timeout_without_concurrency,
     a_job_that_stops_at_its_last_record_finishes_all,
     a_job_also_finishes_the_records_that_it_stores_at_its_third_start,
-    a_job_finishes_its_third_start_without_concurrency,
+    the_third_start_of_a_job_runs_its_records,
     a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back,
     a_job_identifies_the_rest_of_its_poll_and_reads_no_more,
     a_job_identifies_the_rest_without_concurrency,
@@ -129,9 +129,11 @@ fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start(scene: &mut
     assert!(!log.contains(LEFT_STORED));
 }
 
-fn a_job_finishes_its_third_start_without_concurrency(scene: &mut Scene) {
+/// Without concurrency, a job needs no `finish_on_stop`.
+fn the_third_start_of_a_job_runs_its_records(scene: &mut Scene) {
     scene.set("CONCURRENCY", 1);
-    a_job_also_finishes_the_records_that_it_stores_at_its_third_start(scene);
+    stop_at_third_start(scene, 3600, "('x', 'later')");
+    assert_eq!(scene.effects(), "a-0 a-1 a-2");
 }
 
 fn a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back(scene: &mut Scene) {

@@ -18,12 +18,13 @@
 //! | `event` | reads the record as a CloudEvent |
 //!
 //! Environment variables set its options. `LIST_SIZE` makes the handler a bulk handler, and `LOG_OUTCOMES` prints what
-//! the metrics count.
+//! the metrics count. `LOG_READINESS` prints each change of `is_ready`.
 
 use std::{collections::HashMap, env, fs, future, process, slice, str::FromStr, time::Duration};
 
 use sequential_inbox_client::{
     HandlerError, Inbox, Message, Permanent, Postpone, cloudevents,
+    consumer::Consumer,
     kafka::{ClientConfig, Ignore, Kafka},
 };
 use serde::de::Error;
@@ -69,6 +70,17 @@ async fn reserve_all(db: &mut PgConnection, list: &[Message<'_>], (): ()) -> sql
     insert.execute(db).await.map(drop)
 }
 
+async fn log_readiness(orders: Consumer<PgPool>) {
+    let mut last = None;
+    loop {
+        let is_ready = orders.is_ready();
+        if last.replace(is_ready) != Some(is_ready) {
+            println!("ready: {is_ready}.");
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 fn variable<T: FromStr>(name: &str) -> Option<T> {
     env::var(name).ok()?.parse().ok()
 }
@@ -97,6 +109,10 @@ async fn main() -> anyhow::Result<()> {
         .backoff(Duration::ZERO)
         .lease(seconds("LEASE_SECONDS", 30))
         .shutdown_timeout(seconds("SHUTDOWN_SECONDS", 1));
+
+    if env::var("LOG_READINESS").is_ok() {
+        tokio::spawn(log_readiness(orders.clone()));
+    }
 
     let options: HashMap<String, String> = serde_json::from_str(&env::var("KAFKA_OPTIONS")?)?;
     let mut config = ClientConfig::from_iter(options);
