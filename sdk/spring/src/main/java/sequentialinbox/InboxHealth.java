@@ -9,6 +9,7 @@ import org.springframework.boot.health.contributor.Health;
 import org.springframework.boot.health.contributor.HealthIndicator;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
+import sequentialinbox.internal.kafka.StartedListeners;
 
 /** Creates the health indicator sequentialInbox, if the application has Spring Boot's health checks. */
 @Configuration(proxyBeanMethods = false)

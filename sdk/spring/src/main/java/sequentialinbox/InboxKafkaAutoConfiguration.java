@@ -9,6 +9,11 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Lazy;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.util.Assert;
+import sequentialinbox.internal.kafka.FactoriesByName;
+import sequentialinbox.internal.kafka.KafkaContainers;
+import sequentialinbox.internal.kafka.KafkaRecords;
+import sequentialinbox.internal.kafka.KafkaSettings;
+import sequentialinbox.internal.kafka.StartedListeners;
 
 /**
  * Creates the container factories inboxListeners and inboxBatchListeners, if the application has Spring Kafka. They are

@@ -14,7 +14,7 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.FutureTask;
 import org.junit.jupiter.api.Test;
 import sequentialinbox.Inbox;
-import sequentialinbox.Watchdog;
+import sequentialinbox.internal.processing.Watchdog;
 
 /** What a handler's thread inherits, and what ends a handler without a timeout. */
 class HandlerThreadsTest extends WithApplication {
