@@ -12,7 +12,7 @@ mod sqlx;
 #[cfg(feature = "sync")]
 pub(crate) mod sync;
 #[cfg(feature = "tokio-postgres")]
-mod tokio_postgres;
+pub(crate) mod tokio_postgres;
 pub(crate) mod transaction;
 
 /// The isolation level of a handler's transaction.
@@ -40,6 +40,24 @@ pub enum Nesting {
     Refused,
     /// The new transaction is a savepoint in a test's transaction, and keeps the test's isolation level.
     Savepoint,
+}
+
+#[cfg(any(feature = "sqlx", feature = "deadpool", feature = "bb8"))]
+impl Nesting {
+    /// Returns the statement that begins a top-level transaction.
+    pub(crate) fn begin_sql(self, isolation: Option<Isolation>) -> String {
+        let level = match isolation {
+            None => "",
+            Some(Isolation::ReadCommitted) => " ISOLATION LEVEL READ COMMITTED",
+            Some(Isolation::RepeatableRead) => " ISOLATION LEVEL REPEATABLE READ",
+            Some(Isolation::Serializable) => " ISOLATION LEVEL SERIALIZABLE",
+        };
+        let guard = match self {
+            Self::Refused => " NOT DEFERRABLE",
+            _ => "",
+        };
+        format!("BEGIN{level}{guard}")
+    }
 }
 
 /// Fails unless the connection of a `test_pool` is inside a transaction. If we began the test's transaction ourselves,

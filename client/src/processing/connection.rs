@@ -5,6 +5,7 @@ use std::mem;
 
 use super::{
     echo,
+    loan::Lender,
     session::{self, Session},
 };
 use crate::inbox::{
@@ -28,6 +29,17 @@ pub trait Pooled<D>: Send {
     /// Returns the connection to the pool in an unknown state: the call's future was dropped while a handler may have
     /// been using it. Where possible, the connection is probed first.
     fn release_unchecked(self: Box<Self>);
+
+    /// Returns the connection itself if its driver gains nothing from a [`Keeper`].
+    fn keep(self: Box<Self>) -> Result<Box<dyn Keeper<D>>, Box<dyn Pooled<D>>>;
+}
+
+/// Holds a connection from one handler's transaction to the next, which it can then begin faster.
+pub trait Keeper<D>: Lender<D> {
+    /// Returns `false` after a transaction that has not committed.
+    fn can_lend(&mut self) -> bool;
+
+    fn into_connection(self: Box<Self>) -> Box<dyn Pooled<D>>;
 }
 
 /// Fails if a handler that did not finish has left the connection unusable.
@@ -66,6 +78,8 @@ pub(crate) type Connected<'r, D> = Result<Box<dyn Pooled<D> + 'r>, Error>;
 pub(crate) struct Slot<'r, D, G> {
     connect: &'r (dyn Fn() -> G + Sync),
     current: Option<Box<dyn Pooled<D> + 'r>>,
+    /// Has the connection instead of `current` from a handler's transaction until the connection's next other use.
+    keeper: Option<Box<dyn Keeper<D>>>,
     /// The session of the last take, whose transaction may still lock messages. If its connection gets closed, the slot
     /// terminates that session from the next connection that it takes.
     session: Session,
@@ -75,6 +89,7 @@ pub(crate) struct Slot<'r, D, G> {
 
 impl<D, G> Drop for Slot<'_, D, G> {
     fn drop(&mut self) {
+        self.take_back();
         if let Some(connection) = self.current.take_if(|_| self.is_lent) {
             connection.release_unchecked();
         }
@@ -86,6 +101,7 @@ impl<'r, D, G> Slot<'r, D, G> {
         Self {
             connect,
             current: None,
+            keeper: None,
             session: Session::default(),
             is_lent: false,
         }
@@ -99,40 +115,63 @@ impl<'r, D, G> Slot<'r, D, G> {
     /// Returns the connection to the pool. If the slot has none, because it was closed, returns its session instead,
     /// which the caller should terminate with `session::end`.
     pub(crate) fn release(&mut self) -> Option<Session> {
+        self.take_back();
         let session = mem::take(&mut self.session);
         self.current.take().is_none().then_some(session)
+    }
+
+    fn take_back(&mut self) {
+        if let Some(keeper) = self.keeper.take() {
+            self.current = Some(keeper.into_connection());
+        }
     }
 }
 
 impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
     pub(crate) async fn get(&mut self) -> Result<&mut D, Error> {
-        Ok(self.get_with_session().await?.0)
+        let connection = self.take_or_connect().await?;
+        Ok(self.current.insert(connection).driver())
+    }
+
+    /// Takes a connection unless the slot has one. Unlike [`get`](Self::get), this leaves it with its [`Keeper`].
+    pub(crate) async fn fill(&mut self) -> Result<(), Error> {
+        if self.keeper.is_none() {
+            self.get().await?;
+        }
+        Ok(())
     }
 
     /// Returns the connection for a handler's transaction, whose result must go through [`checked`](Self::checked).
-    pub(crate) async fn lend(&mut self) -> Result<(&mut D, &mut Session), Error> {
+    pub(crate) async fn lend(&mut self) -> Result<(&mut dyn Lender<D>, &mut Session), Error> {
         self.is_lent = true;
-        self.get_with_session().await
+        let kept = match self.keeper.take_if(|it| it.can_lend()) {
+            Some(keeper) => Ok(keeper),
+            None => self.take_or_connect().await?.keep(),
+        };
+        let lender: &mut dyn Lender<D> = match kept {
+            Ok(keeper) => &mut **self.keeper.insert(keeper),
+            Err(connection) => self.current.insert(connection).driver(),
+        };
+        Ok((lender, &mut self.session))
     }
 
-    async fn get_with_session(&mut self) -> Result<(&mut D, &mut Session), Error> {
-        let connection = match self.current.take() {
-            Some(connection) => connection,
-            None => {
-                let mut connection = (self.connect)().await?;
-                if let Err(error) = session::end(connection.driver(), &self.session).await {
-                    connection.close();
-                    return Err(error);
-                }
-                self.session = Session::default();
-                connection
-            }
-        };
-        Ok((self.current.insert(connection).driver(), &mut self.session))
+    async fn take_or_connect(&mut self) -> Connected<'r, D> {
+        self.take_back();
+        if let Some(connection) = self.current.take() {
+            return Ok(connection);
+        }
+        let mut connection = (self.connect)().await?;
+        if let Err(error) = session::end(connection.driver(), &self.session).await {
+            connection.close();
+            return Err(error);
+        }
+        self.session = Session::default();
+        Ok(connection)
     }
 
     /// Closes the connection if this error has shown that it is useless.
     pub(crate) async fn check(&mut self, error: &Error) {
+        self.take_back();
         if let Some(connection) = self.current.as_mut().filter(|_| error.needs_new_session()) {
             end_own_session(connection.driver()).await;
         }
@@ -168,6 +207,7 @@ impl<'r, D: Driver, G: Future<Output = Connected<'r, D>>> Slot<'r, D, G> {
     }
 
     pub(crate) fn close(&mut self) {
+        self.take_back();
         if let Some(connection) = self.current.take() {
             connection.close();
         }

@@ -1,6 +1,6 @@
 //! The statements before and after a consumer's handler: the take, and `inbox_done`.
 //!
-//! They run for every message, and tokio-postgres has the server plan them each time. Each is therefore one flat
+//! They run for every message, and unless they are prepared, the server plans them each time. Each is therefore one flat
 //! select list, which the server evaluates from left to right. With subqueries to force that order, an unprepared take
 //! was measured to cost as much again as the whole transaction.
 
@@ -16,7 +16,7 @@ use crate::inbox::{
 };
 
 /// What [`take_all`] returns.
-pub(crate) struct Taken {
+pub struct Taken {
     /// For each message, whether its handler must run now.
     pub(crate) answers: Vec<bool>,
     pub(crate) session: Session,

@@ -5,12 +5,19 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tracing::warn;
 
-use super::connection::{Connected, Pooled};
+use super::connection::{Connected, Keeper, Pooled};
 use crate::inbox::{
     deadline::{DEADLINE, within},
     driver::{Driver, Nesting},
     error::{Error, InTransaction},
 };
+
+#[cfg(feature = "deadpool")]
+mod announced_pid;
+#[cfg(any(feature = "deadpool", feature = "bb8"))]
+mod pipelined;
+#[cfg(feature = "deadpool")]
+mod prepared;
 
 /// An `sqlx::PgPool`, a `deadpool_postgres::Pool`, or a `bb8::Pool` of tokio-postgres.
 ///
@@ -80,7 +87,7 @@ pub(crate) fn connect<P: Pool>(
 /// not make the client close the connection.
 struct OfTest<D>(Box<dyn Pooled<D>>);
 
-impl<D> Pooled<D> for OfTest<D> {
+impl<D: Driver> Pooled<D> for OfTest<D> {
     fn driver(&mut self) -> &mut D {
         self.0.driver()
     }
@@ -95,13 +102,17 @@ impl<D> Pooled<D> for OfTest<D> {
 
     /// Skips the usual probe, which would find the test's transaction and close the connection.
     fn release_unchecked(self: Box<Self>) {}
+
+    fn keep(self: Box<Self>) -> Result<Box<dyn Keeper<D>>, Box<dyn Pooled<D>>> {
+        Err(self)
+    }
 }
 
 #[cfg(feature = "sqlx")]
 mod for_sqlx {
     use sqlx::{Connection, PgConnection, PgPool, Postgres, pool::PoolConnection};
 
-    use super::{BoxFuture, Connected, Duration, Pool};
+    use super::{BoxFuture, Connected, Duration, Keeper, Pool};
     use crate::{
         inbox::error::Error,
         processing::connection::{Pooled, release_after_probe},
@@ -140,18 +151,25 @@ mod for_sqlx {
         fn release_unchecked(self: Box<Self>) {
             release_after_probe(self, Duration::MAX);
         }
+
+        /// sqlx waits for each answer before its next request, and prepares statements by itself.
+        fn keep(
+            self: Box<Self>,
+        ) -> Result<Box<dyn Keeper<PgConnection>>, Box<dyn Pooled<PgConnection>>> {
+            Err(self)
+        }
     }
 }
 
 #[cfg(feature = "deadpool")]
 mod for_deadpool {
-    use std::pin::pin;
+    use std::{pin::pin, sync::Arc};
 
     use deadpool_postgres::Object;
     use tokio::time::timeout;
     use tokio_postgres::Client;
 
-    use super::{BoxFuture, Connected, Duration, Pool};
+    use super::{BoxFuture, Connected, Duration, Keeper, Pool, pipelined, prepared::Prepared};
     use crate::{
         inbox::{deadline::DEADLINE, error::Error},
         processing::connection::{Pooled, release_after_probe},
@@ -207,20 +225,31 @@ mod for_deadpool {
         fn release_unchecked(self: Box<Self>) {
             release_after_probe(self, DEADLINE);
         }
+
+        fn keep(self: Box<Self>) -> Result<Box<dyn Keeper<Client>>, Box<dyn Pooled<Client>>> {
+            let sender = Prepared(Arc::clone(&self.statement_cache));
+            Ok(pipelined::keep(self, sender))
+        }
     }
 }
 
 #[cfg(feature = "bb8")]
 mod for_bb8 {
     use bb8::{ManageConnection, PooledConnection};
-    use futures_util::FutureExt;
+    use futures_util::{FutureExt, TryFutureExt};
     use tokio::{io, task::unconstrained};
-    use tokio_postgres::{Client, Config, NoTls};
+    use tokio_postgres::{Client, Config, NoTls, Transaction};
 
-    use super::{BoxFuture, Connected, Pool};
+    use super::{
+        BoxFuture, Connected, Keeper, Pool,
+        pipelined::{self, Sender},
+    };
     use crate::{
-        inbox::{deadline::DEADLINE, error::Error},
-        processing::connection::{Pooled, release_after_probe},
+        inbox::{call::Call, deadline::DEADLINE, error::Error},
+        processing::{
+            connection::{Pooled, release_after_probe},
+            handling::Taken,
+        },
     };
 
     impl<M: ManageConnection<Connection = Client, Error = tokio_postgres::Error>> Pool
@@ -265,6 +294,23 @@ mod for_bb8 {
 
         fn release_unchecked(self: Box<Self>) {
             release_after_probe(self, DEADLINE);
+        }
+
+        fn keep(self: Box<Self>) -> Result<Box<dyn Keeper<Client>>, Box<dyn Pooled<Client>>> {
+            Ok(pipelined::keep(self, Unprepared))
+        }
+    }
+
+    /// bb8 has no statement cache.
+    struct Unprepared;
+
+    impl Sender for Unprepared {
+        fn send<'t>(
+            &'t self,
+            transaction: &'t Transaction<'_>,
+            call: Call<'t, Taken>,
+        ) -> BoxFuture<'t, Result<Option<Taken>, Error>> {
+            Box::pin(call.run(transaction).map_ok(Some))
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::inbox::{
 /// The server's side of a transaction.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Session {
-    pid: i32,
+    pub(super) pid: i32,
     /// The id of the transaction, if it has written.
     transaction: Option<String>,
     /// Whether its COMMIT has been sent.

@@ -12,6 +12,7 @@ use super::{
     patience::{Commits, Patience},
     permits::Permits,
     running::{Running, StartTimes},
+    stand_in::StandIns,
 };
 
 #[derive(Debug, Default)]
@@ -29,6 +30,7 @@ pub(crate) struct Shared {
     /// with the handler's role, because the server logs each refusal.
     pub(crate) has_refused_role: AtomicBool,
     pub(crate) list_length: ListLength,
+    pub(crate) stand_ins: StandIns,
     /// The deadline of polls.
     pub(crate) polls: Patience,
     /// The deadline of the calls that can wait for a handler's locks, such as a take.

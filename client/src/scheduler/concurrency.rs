@@ -160,7 +160,7 @@ pub(super) async fn connect_with_permit<'t, 'r, D: Driver, G: Future<Output = Co
     slot: &mut Slot<'r, D, G>,
 ) -> Result<PermitInUse<'t>, Error> {
     let permit = acquire_permit(caller, slot).await?;
-    slot.get().await.inspect_err(|it| permit.note(Some(it)))?;
+    slot.fill().await.inspect_err(|it| permit.note(Some(it)))?;
     Ok(permit)
 }
 

@@ -17,7 +17,7 @@ use crate::{
         processor::Processor,
         shared::Shared,
     },
-    workers::activity::Activities,
+    workers::{activity::Activities, names::HandlerType},
 };
 
 pub(crate) type SharedHandler<P> = Arc<dyn for<'m> AnyHandler<'m, <P as Pool>::Driver> + Send>;
@@ -29,6 +29,7 @@ pub(crate) struct Runner<P: Pool> {
     pub(crate) policy: Policy,
     pub(crate) shared: Arc<Shared>,
     pub(crate) handler: SharedHandler<P>,
+    pub(crate) handler_type: HandlerType,
     pub(crate) size: Arc<BatchSize>,
     pub(crate) activities: Activities,
 }

@@ -15,6 +15,7 @@ mod examples;
 mod failures;
 mod key;
 mod layout;
+mod pipelined;
 mod process;
 mod proxy;
 mod round_trips;

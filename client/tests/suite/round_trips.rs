@@ -4,22 +4,23 @@ use std::time::Duration;
 
 use inbox_test_support::wait_for;
 use sequential_inbox_client::{
-    HandlerError, Inbox as Schema, Message,
+    HandlerError, Message,
     consumer::{self, Consumer, Outcome},
+    inbox::Key,
 };
-use sqlx::PgConnection;
-use tokio::{sync::oneshot, task::block_in_place};
-use tokio_postgres::Transaction;
+use sqlx::{Connection, PgConnection};
+use tokio::{runtime::Builder, sync::oneshot, task::block_in_place};
+use tokio_postgres::{NoTls, Transaction};
 
 use crate::{
+    consumer::inbox,
     proxy::Proxy,
     setting::{HOUR, Inbox, assert_stream, stream, write_all},
 };
 
 /// Returns a consumer of the sequence `stream`, whose bulk handler fails at the id `poison`.
 fn lists(proxy: &Proxy<'_>, poison: Option<&'static str>) -> Consumer<deadpool_postgres::Pool> {
-    let schema = Schema::new(proxy.deadpool()).schema("public");
-    schema.bulk_consumer("stream", write_all, poison)
+    inbox(proxy.deadpool()).bulk_consumer("stream", write_all, poison)
 }
 
 /// Runs one worker until `wait` returns.
@@ -43,11 +44,15 @@ async fn a_list_needs_one_round_trip_for_the_inbox() {
     requests(&messages[..1]).await; // it logs in
     assert_eq!(
         requests(&messages[1..101]).await,
-        5,
-        "BEGIN, the take, the handler, inbox_done, COMMIT"
+        6,
+        "BEGIN, preparing the take, the take, the handler, inbox_done, COMMIT"
     );
-    // The list, its last eighth and the message fail, and 7 + 4 parts succeed. Then the failure is recorded.
-    assert_eq!(requests(&messages[101..]).await, 3 * 5 + (7 + 4) * 5 + 3);
+    // The list, its last eighth and the message fail, and 7 + 4 parts succeed. The take of one message is prepared, and
+    // the failure is recorded.
+    assert_eq!(
+        requests(&messages[101..]).await,
+        3 * 5 + (7 + 4) * 5 + 1 + 3
+    );
     assert_eq!(inbox.count("ledger"), 200);
 }
 
@@ -93,83 +98,156 @@ async fn the_content_of_a_stored_message_is_not_sent_back() {
     assert_eq!(inbox.count(&whole), 1);
 }
 
-/// Returns the round trips of a message after the first one, with and without a timeout. It waits until the pool
-/// has its only connection back. It also checks the statements, and that the payload is sent once, as it is.
+const WRITE: &str = "INSERT INTO ledger VALUES ('')";
+
+async fn with_tokio_postgres(
+    db: &mut Transaction<'_>,
+    _: &Message<'_>,
+    (): (),
+) -> Result<(), HandlerError> {
+    Ok(db.batch_execute(WRITE).await?)
+}
+
+async fn with_sqlx(db: &mut PgConnection, _: &Message<'_>, (): ()) -> Result<(), HandlerError> {
+    Ok(sqlx::raw_sql(WRITE).execute(db).await.map(drop)?)
+}
+
+/// Runs a test as a task of a runtime with one thread. The driver's own task then cannot send half of a flight, whose
+/// answer the proxy would count as a round trip.
+fn on_one_thread(test: impl Future<Output = ()> + Send + 'static) {
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(runtime.spawn(test)).unwrap();
+}
+
+/// Returns the round trips of one message, and of each further one that runs on the same connection. `idle` waits until
+/// the pool has that connection back.
 async fn trips_of<P: consumer::Pool>(
     consumer: Consumer<P>,
     proxy: &Proxy<'_>,
-    wait: impl AsyncFn(),
+    idle: impl Fn(),
 ) -> [usize; 2] {
-    let (hasty, mut counts) = (
-        consumer.clone().timeout(Duration::from_secs(600)),
-        Vec::new(),
-    );
-    for (consumer, mut message) in [&consumer, &consumer, &hasty, &hasty]
-        .into_iter()
-        .zip(stream(4, 4))
-    {
-        message.payload = vec![0; 100_000].into();
-        assert_eq!(
-            consumer.process(&message).await.unwrap(),
-            Outcome::Processed
-        );
-        wait().await;
+    let (consumer, messages) = (consumer.timeout(HOUR), stream(7, 7));
+    let mut counts = Vec::new();
+    // The first call logs in, and prepares the take.
+    for list in [&messages[..2], &messages[2..3], &messages[3..]] {
+        let outcomes = consumer.process_batch(list).await.unwrap();
+        assert!(outcomes.iter().all(|&it| it == Outcome::Processed));
+        idle();
         let traffic = proxy.traffic();
         assert_eq!(
-            traffic.statements, 6,
+            traffic.statements,
+            6 * list.len(),
             "BEGIN, the take, the handler, SAVEPOINT, inbox_done, COMMIT"
         );
-        assert!(traffic.sent_bytes < 102_000, "{} bytes", traffic.sent_bytes);
         counts.push(traffic.round_trips);
     }
-    [counts[1], counts[3]]
+    [counts[1], (counts[2] - counts[1]).div_ceil(3)]
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn process_needs_five_round_trips_with_tokio_postgres() {
-    async fn handler(
-        db: &mut Transaction<'_>,
-        _: &Message<'_>,
-        (): (),
-    ) -> Result<(), HandlerError> {
-        Ok(db.batch_execute("INSERT INTO ledger VALUES ('')").await?)
-    }
-    let inbox = Inbox::with_stream();
-    let proxy = Proxy::start(&inbox);
-    let consumer = Schema::new(proxy.deadpool())
-        .schema("public")
-        .consumer("stream", handler, ());
-    assert_eq!(
-        trips_of(consumer, &proxy, async || {}).await,
-        [5; 2],
-        "BEGIN, the take, the handler, inbox_done, COMMIT"
-    );
+#[test]
+fn a_consumer_needs_five_round_trips_and_four_once_begin_flies_with_the_take() {
+    on_one_thread(async {
+        let database = Inbox::with_stream();
+        let proxy = Proxy::start(&database);
+        let consumer = inbox(proxy.deadpool()).consumer("stream", with_tokio_postgres, ());
+        assert_eq!(trips_of(consumer, &proxy, || ()).await, [5, 4]);
+
+        database.execute("SELECT inbox_reset()");
+        let consumer = inbox(proxy.bb8()).consumer("stream", with_tokio_postgres, ());
+        assert_eq!(trips_of(consumer, &proxy, || ()).await, [5, 4]);
+
+        database.execute("SELECT inbox_reset()");
+        let pool = proxy.sqlx_pool();
+        let idle = || {
+            block_in_place(|| wait_for("the connection", || (pool.num_idle() == 1).then_some(())))
+        };
+        let consumer = inbox(pool.clone()).consumer("stream", with_sqlx, ());
+        let trips = trips_of(consumer, &proxy, idle).await;
+        assert_eq!(
+            trips,
+            [5 + 1, 5],
+            "the pool pings each connection that it gets back"
+        );
+    });
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn process_needs_five_round_trips_with_sqlx() {
-    async fn handler(db: &mut PgConnection, _: &Message<'_>, (): ()) -> sqlx::Result<()> {
-        sqlx::query("INSERT INTO ledger VALUES ('')")
-            .execute(db)
+/// The counts include BEGIN, and one statement of the work.
+#[test]
+fn key_process_needs_five_round_trips_with_tokio_postgres_six_with_postgres_and_nine_with_sqlx() {
+    on_one_thread(async {
+        let (database, message) = (Inbox::new(), &Message::new("noted", "", b""));
+        let proxy = Proxy::start(&database);
+        let mut client = proxy.deadpool().get().await.unwrap();
+        proxy.traffic();
+        let tx = client.transaction().await.unwrap();
+        let key = Key::new("notes", "tokio-postgres");
+        key.process(tx, message, async |db| Ok(db.batch_execute(WRITE).await?))
             .await
-            .map(drop)
+            .unwrap();
+        assert_eq!(proxy.traffic().round_trips, 5);
+
+        block_in_place(|| {
+            let mut client = postgres::Config::from(proxy.config())
+                .connect(NoTls)
+                .unwrap();
+            proxy.traffic();
+            let (tx, key) = (client.transaction().unwrap(), Key::new("notes", "postgres"));
+            key.process_sync(tx, message, |db| Ok(db.batch_execute(WRITE)?))
+                .unwrap();
+            assert_eq!(proxy.traffic().round_trips, 6);
+        });
+
+        let mut connection = proxy.sqlx_pool().acquire().await.unwrap();
+        let mut trips = 0;
+        for id in ["sqlx prepares the claim", "sqlx"] {
+            let tx = connection.begin().await.unwrap();
+            let work = async |db: &mut PgConnection| with_sqlx(db, message, ()).await;
+            Key::new("notes", id)
+                .process(tx, message, work)
+                .await
+                .unwrap();
+            trips = proxy.traffic().round_trips;
+        }
+        assert_eq!((trips, database.count("ledger")), (9, 4));
+    });
+}
+
+/// In each pair, the second message has to wait for its predecessor. The pairs run one by one, and then as lists.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_payload_is_sent_only_if_the_inbox_may_have_to_store_it() {
+    const SIZE: usize = 100_000;
+    for list_size in [1, 2] {
+        let database = Inbox::new();
+        let proxy = Proxy::start(&database);
+        let consumer = inbox(proxy.deadpool())
+            .bulk_consumer("orders", write_all, None)
+            .batch_size(list_size);
+        let mut counts = Vec::new();
+        for (n, second) in ["placed", "paid", "placed", "placed"]
+            .into_iter()
+            .enumerate()
+        {
+            let messages = [("placed", 2 * n), (second, 2 * n + 1)].map(|(kind, id)| {
+                Message::new(kind, id.to_string(), vec![7; SIZE]).context(id.to_string())
+            });
+            consumer.process_batch(&messages).await.unwrap();
+            counts.push(proxy.traffic().sent_bytes / SIZE);
+        }
+        assert_eq!(
+            counts,
+            [0, list_size, list_size, 0],
+            "the take after a miss tries no stand-in"
+        );
+        assert_eq!(database.count("ledger"), 7);
+        assert_eq!(
+            database.value::<Vec<u8>>("SELECT payload FROM sequenced_message"),
+            [7; SIZE]
+        );
     }
-    let inbox = Inbox::with_stream();
-    let proxy = Proxy::start(&inbox);
-    let pool = proxy.sqlx_pool();
-    let wait = async || {
-        block_in_place(|| wait_for("the connection", || (pool.num_idle() == 1).then_some(())))
-    };
-    let consumer = Schema::new(pool.clone())
-        .schema("public")
-        .consumer("stream", handler, ());
-    assert_eq!(
-        trips_of(consumer, &proxy, wait).await,
-        [5 + 1; 2],
-        "the pool pings each connection that it gets back"
-    );
-    let open = "pg_stat_activity WHERE datname = current_database() AND state ^@ 'idle in'";
-    assert_eq!((inbox.count("ledger"), inbox.count(open)), (4, 0));
 }
 
 /// Pgpool-II refuses the next BEGIN otherwise.

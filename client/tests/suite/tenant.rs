@@ -80,7 +80,7 @@ async fn g4_such_a_handler_still_fails_if_it_aborts_or_ends_its_transaction() {
 async fn only_the_first_message_of_such_a_handler_needs_a_further_request() {
     let database = Inbox::new();
     let (sql, proxy) = (tenant(&database), Proxy::start(&database));
-    let pool = proxy.deadpool();
+    let pool = proxy.bb8();
     drop(pool.get().await.unwrap());
     proxy.traffic();
     let billing = inbox(pool).consumer("billing", run_payload, ());

@@ -11,9 +11,12 @@ use std::{
 
 use deadpool_postgres::Pool;
 use inbox_test_support::{Database, start_cluster, wait_for};
-use sequential_inbox_client::{Message, consumer::Consumer};
+use sequential_inbox_client::{Error, HandlerError, Message, consumer::Consumer};
 use sqlx::PgConnection;
-use tokio::task::block_in_place;
+use tokio::{
+    runtime::Runtime,
+    task::{JoinHandle, block_in_place, spawn_blocking},
+};
 use tokio_postgres::{Client, Transaction, types::Type};
 use tokio_util::sync::CancellationToken;
 
@@ -95,6 +98,57 @@ async fn g11_work_needs_a_worker() {
     let database = Inbox::empty();
     let result = consumer(database.pool(1)).work(0, pending::<()>()).await;
     assert!(result.unwrap_err().to_string().contains("at least 1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_has_one_handler_in_a_database() {
+    async fn pay(db: &mut Transaction<'_>, it: &Message<'_>, _: &str) -> Result<(), HandlerError> {
+        write(db, it).await
+    }
+    /// Returns once the workers have run a message.
+    async fn start(
+        database: &Inbox,
+        consumer: &Consumer<Pool>,
+        stop: &CancellationToken,
+    ) -> JoinHandle<Result<(), Error>> {
+        let effects = database.count("ledger");
+        let message = Message::new("paid", effects.to_string(), b"").context("a");
+        consumer.put(&message).await.unwrap();
+        let workers = tokio::spawn(consumer.work(1, stop.clone().cancelled_owned()));
+        database.wait_for(effects + 1, "ledger");
+        workers
+    }
+    let (database, elsewhere) = (Inbox::with_stream(), Inbox::with_stream());
+    let tenant = |name| inbox(database.pool(2)).consumer("stream", pay, name);
+    let (first, stop) = (tenant("a"), CancellationToken::new());
+    let workers = start(&database, &first, &stop).await;
+    for second in [consumer(database.pool(2)), tenant("b")] {
+        let error = second.work(2, pending::<()>()).await.unwrap_err();
+        assert!(error.to_string().contains("already works as"), "{error}");
+    }
+
+    // A clone may work beside it, and so may the same handler in a runtime of its own. They have passed the check once
+    // their poll waits for the lock.
+    let blocker = database.connect().await;
+    blocker
+        .batch_execute("BEGIN; LOCK sequenced_message")
+        .await
+        .unwrap();
+    let clone = tokio::spawn(first.clone().work(1, stop.clone().cancelled_owned()));
+    let own = tenant("a").work(1, stop.clone().cancelled_owned());
+    let thread = spawn_blocking(|| Runtime::new().unwrap().block_on(own));
+    database.wait_for(3, BLOCKED);
+    drop(blocker);
+    let other = start(&elsewhere, &consumer(elsewhere.pool(2)), &stop).await;
+    stop.cancel();
+    for it in [workers, clone, thread, other] {
+        it.await.unwrap().unwrap();
+    }
+
+    let stop = CancellationToken::new();
+    let successor = start(&database, &consumer(database.pool(2)), &stop).await;
+    stop.cancel();
+    successor.await.unwrap().unwrap();
 }
 
 /// A poll ends at 16 MiB.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`Proxy::cutting`] | closes connections at COMMIT |
 //! | [`Proxy::delaying`] | delays each request, as a network does |
-//! | [`Meter::start`] | counts it, and holds an answer back |
+//! | [`Meter::start`] | counts it, holds an answer back, and garbles a request |
 //! | [`Silencer::start`] | lets connections fall silent |
 //!
 //! `relay.rs` moves the bytes for all four, and each of the other modules is a `Filter` for it.

@@ -1,4 +1,4 @@
-//! Counts the traffic, and holds an answer back.
+//! Counts the traffic, holds an answer back, and garbles a request.
 
 use std::{
     io, mem,
@@ -48,6 +48,7 @@ struct State {
     /// How many answers were complete, including that of a login.
     answers: usize,
     hold: Option<(Moment, oneshot::Sender<Held>)>,
+    to_garble: Option<&'static str>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -90,6 +91,11 @@ impl Meter {
         self.hold_at(Moment::Answer(number))
     }
 
+    /// Changes the first letter of this text when a client next sends it, so that the server finds a syntax error.
+    pub fn garble(&self, text: &'static str) {
+        self.state.lock().to_garble = Some(text);
+    }
+
     fn hold_at(&self, moment: Moment) -> oneshot::Receiver<Held> {
         let (sender, receiver) = oneshot::channel();
         self.state.lock().hold = Some((moment, sender));
@@ -125,12 +131,21 @@ impl Filter for Metering {
     const ANSWERS: Framing = Framing::Messages;
 
     async fn request(&self, bytes: &[u8], server: &Output) -> io::Result<Flow> {
+        let mut bytes = bytes.to_vec();
         {
             let state = &mut *self.state.lock();
             state.traffic.round_trips += usize::from(mem::take(&mut state.has_answered));
             state.traffic.sent_bytes += bytes.len();
+            let find = |text: &str| {
+                bytes
+                    .windows(text.len())
+                    .position(|it| it == text.as_bytes())
+            };
+            if let Some(place) = state.to_garble.and_then(find) {
+                (bytes[place], state.to_garble) = (b'_', None);
+            }
         }
-        server.pass(bytes).await
+        server.pass(&bytes).await
     }
 
     async fn answer(&self, message: &[u8], client: &Output) -> io::Result<Flow> {

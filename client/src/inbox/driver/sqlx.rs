@@ -9,7 +9,7 @@ use sqlx::{
 
 use super::{
     Driver, Executor, Isolation, Nesting, Row, Value, require_test,
-    transaction::{self, Statements, Work, execute},
+    transaction::{self, Statements, Work, check_work, execute},
 };
 use crate::inbox::{
     deadline::{DEADLINE, within},
@@ -73,18 +73,7 @@ impl Driver for PgConnection {
             if self.is_in_transaction() {
                 return Connection::begin(self).await.map_err(Error::database);
             }
-            let level = match isolation {
-                None => "",
-                Some(Isolation::ReadCommitted) => " ISOLATION LEVEL READ COMMITTED",
-                Some(Isolation::RepeatableRead) => " ISOLATION LEVEL REPEATABLE READ",
-                Some(Isolation::Serializable) => " ISOLATION LEVEL SERIALIZABLE",
-            };
-            let guard = if nesting == Nesting::Refused {
-                " NOT DEFERRABLE"
-            } else {
-                ""
-            };
-            let begin = AssertSqlSafe(format!("BEGIN{level}{guard}"));
+            let begin = AssertSqlSafe(nesting.begin_sql(isolation));
             self.begin_with(begin).await.map_err(Error::at_begin)
         }))
     }
@@ -208,7 +197,7 @@ impl transaction::Transaction for Transaction<'_, Postgres> {
             execute(&mut spare, "SAVEPOINT inbox_spare").await?;
             let failure = match work.start(&mut *spare).await {
                 Err(failure) => failure,
-                Ok(()) => match execute(&mut spare, "RELEASE inbox_spare").await {
+                Ok(()) => match check_work(&mut spare, "inbox_spare").await {
                     Ok(()) => return Ok(spare.commit().await?),
                     Err(error) if is_gone(&error) => DROPPED.into(),
                     Err(error) => error.into(),

@@ -1,18 +1,21 @@
 //! tokio-postgres.
 
-use std::mem;
+use std::mem::ManuallyDrop;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 use tokio_postgres::{
     Client, IsolationLevel, SimpleQueryMessage, Transaction,
     types::{ToSql, Type},
 };
 
 use super::{
-    Driver, Executor, Isolation, Nesting, Row, Value, require_test,
-    transaction::{self, Statements, Work},
+    Driver, Executor, Isolation, Nesting, Row, Value,
+    echo::Echo,
+    require_test,
+    transaction::{self, Statements, WORK, Work, check_work},
 };
 use crate::inbox::{
+    call::Call,
     deadline::{DEADLINE, within},
     error::{Error, HandlerError},
 };
@@ -20,7 +23,7 @@ use crate::inbox::{
 impl Value<'_> {
     /// Returns the parameter with its type, so that the server can run the statement in the same round
     /// trip in which it learns of it, and nothing is prepared by name.
-    pub(super) fn typed(&self) -> (&(dyn ToSql + Sync), Type) {
+    pub(crate) fn typed(&self) -> (&(dyn ToSql + Sync), Type) {
         match self {
             Self::Text(value) => (value, Type::TEXT),
             Self::Bytes(value) => (value, Type::BYTEA),
@@ -31,7 +34,7 @@ impl Value<'_> {
 }
 
 impl Row {
-    pub(super) fn all(
+    pub(crate) fn all(
         answer: Result<Vec<tokio_postgres::Row>, tokio_postgres::Error>,
     ) -> Result<Vec<Self>, Error> {
         let read = |row: &tokio_postgres::Row| {
@@ -119,9 +122,6 @@ impl Driver for Client {
         })
     }
 
-    /// Sends COMMIT as SQL instead of calling `Transaction::commit`. After a failed COMMIT, Pgpool-II refuses BEGIN
-    /// until it has seen a ROLLBACK. `Transaction::commit` would send no ROLLBACK, whereas dropping the transaction
-    /// does.
     fn commit<'c>(
         transaction: Self::Transaction<'c>,
         nesting: Nesting,
@@ -130,13 +130,7 @@ impl Driver for Client {
             if nesting == Nesting::Savepoint {
                 return transaction.commit().await.map_err(Error::at_commit);
             }
-            transaction
-                .batch_execute("COMMIT")
-                .await
-                .map_err(Error::at_commit)?;
-            // Dropping the transaction would send a needless ROLLBACK. It only borrows the client, so nothing leaks.
-            mem::forget(transaction);
-            Ok(())
+            send_commit(transaction).await.map(|_| ())
         })
     }
 
@@ -164,6 +158,32 @@ impl Driver for Client {
     }
 }
 
+/// Sends COMMIT as SQL instead of calling `Transaction::commit`. After a failed COMMIT, Pgpool-II refuses BEGIN until it
+/// has seen a ROLLBACK. `Transaction::commit` would send no ROLLBACK, whereas dropping the transaction does.
+///
+/// After a success, that ROLLBACK would be needless. The result only borrows the client, so nothing leaks.
+pub(crate) async fn send_commit(
+    transaction: Transaction<'_>,
+) -> Result<ManuallyDrop<Transaction<'_>>, Error> {
+    let result = transaction.batch_execute("COMMIT").await;
+    result.map_err(Error::at_commit)?;
+    Ok(ManuallyDrop::new(transaction))
+}
+
+async fn script(transaction: &Transaction<'_>, sql: String) -> Result<Option<String>, Error> {
+    let answer = transaction.simple_query(&sql).await;
+    answer.map(last_text).map_err(Error::database)
+}
+
+/// Sends the savepoint in the claim's flight. After a duplicate, it is needless but harmless.
+async fn open(transaction: &Transaction<'_>, claim: Call<'_, bool>) -> Result<bool, Error> {
+    // The driver sends requests in the order in which their futures are first polled.
+    let echo = Echo::new();
+    let savepoint = script(transaction, echo.after(&format!("SAVEPOINT {WORK}")));
+    let (is_new, answer) = try_join(claim.run(transaction), savepoint).await?;
+    echo.expect(answer).map(|()| is_new)
+}
+
 /// deadpool wraps the driver's transaction in a type of its own, which has the same methods.
 macro_rules! impl_transaction {
     ($type:ty) => {
@@ -177,10 +197,11 @@ macro_rules! impl_transaction {
             }
 
             fn script(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>> {
-                Box::pin(async move {
-                    let answer = self.simple_query(&sql).await;
-                    answer.map(last_text).map_err(Error::database)
-                })
+                Box::pin(script(self, sql))
+            }
+
+            fn open<'t>(&'t mut self, claim: Call<'t, bool>) -> BoxFuture<'t, Result<bool, Error>> {
+                Box::pin(open(self, claim))
             }
 
             fn end_with_commit<'t>(self) -> BoxFuture<'t, Result<(), Error>>
@@ -205,7 +226,10 @@ macro_rules! impl_transaction {
             where
                 W: for<'d> Work<&'d mut Self> + 't,
             {
-                Box::pin(work.start(self))
+                Box::pin(async move {
+                    work.start(&mut *self).await?;
+                    Ok(check_work(self, WORK).await?)
+                })
             }
         }
     };

@@ -3,7 +3,13 @@
 use futures_util::future::BoxFuture;
 
 use super::{Row, Value, echo::Echo};
-use crate::inbox::error::{Error, HandlerError};
+use crate::inbox::{
+    call::Call,
+    error::{Error, HandlerError},
+};
+
+/// The savepoint between the claim and the work.
+pub(crate) const WORK: &str = "inbox_work";
 
 /// A transaction that [`Key::process`](crate::inbox::Key::process) accepts: an `sqlx::PgTransaction`, a
 /// `tokio_postgres::Transaction`, or with the feature `deadpool` a `deadpool_postgres::Transaction`.
@@ -16,7 +22,7 @@ pub trait Transaction: Statements {
     /// What the work gets a mutable reference to: `sqlx::PgConnection`, or else the transaction itself.
     type Db;
 
-    /// Runs the work. After an error, the caller must roll back to a savepoint that it has set before.
+    /// Runs the work, and then `check_work`. After an error, the caller must roll back to a savepoint that it has set before.
     #[doc(hidden)]
     fn lend<'t, W>(&'t mut self, work: W) -> BoxFuture<'t, Result<(), HandlerError>>
     where
@@ -56,6 +62,20 @@ pub trait Statements: Send {
     /// Runs statements in one request, and returns the text in their last row.
     fn script(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>>;
 
+    /// Claims the message, and sets the savepoint for its work. Returns `false` for a duplicate.
+    fn open<'t>(&'t mut self, claim: Call<'t, bool>) -> BoxFuture<'t, Result<bool, Error>>
+    where
+        Self: Sized,
+    {
+        Box::pin(async move {
+            let is_new = claim.run_in(self).await?;
+            if is_new {
+                execute(self, &format!("SAVEPOINT {WORK}")).await?;
+            }
+            Ok(is_new)
+        })
+    }
+
     fn end_with_commit<'t>(self) -> BoxFuture<'t, Result<(), Error>>
     where
         Self: 't;
@@ -64,6 +84,23 @@ pub trait Statements: Send {
     fn end_with_rollback<'t>(self) -> BoxFuture<'t, ()>
     where
         Self: 't;
+}
+
+/// Runs the deferred constraints and triggers now, while their error can still be recorded, and then releases the work's
+/// savepoint. It also fails if the work has aborted or ended the transaction. COMMIT would roll an aborted one back, and
+/// report no error.
+///
+/// The check is rolled back, because nothing else gives each constraint its own mode back. IMMEDIATE would outlast a
+/// nested transaction, and fail the next message's work. ALL DEFERRED would also defer those that were immediate.
+///
+/// COMMIT must wait for the answer. After a failed check, it would roll back the claim and the caller's earlier writes,
+/// and after a misread one, it would commit.
+pub(crate) fn check_work<'t>(
+    transaction: &'t mut impl Statements,
+    savepoint: &str,
+) -> BoxFuture<'t, Result<(), Error>> {
+    let trial = "SAVEPOINT inbox_check; SET CONSTRAINTS ALL IMMEDIATE; ROLLBACK TO inbox_check";
+    execute(transaction, &format!("{trial}; RELEASE {savepoint}"))
 }
 
 /// Runs statements, and fails unless the answer is theirs (see `echo.rs`).

@@ -1,6 +1,6 @@
 //! After a COPY that went wrong, both drivers can read each answer one statement late. Slow answers make that certain.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use anyhow::{Result, bail};
 use sequential_inbox_client::{
@@ -9,6 +9,7 @@ use sequential_inbox_client::{
         Outcome::{Processed, Retry},
         Pool,
     },
+    inbox::{Handled, Key},
 };
 use sqlx::PgConnection;
 use tokio_postgres::{Client, Transaction};
@@ -41,10 +42,19 @@ async fn check_refused<P: Pool<Driver = Client>>(pool: fn(&Proxy<'_>) -> P) {
     for how in ["goes on", "returns"] {
         let bad = Message::new("noted", how, how.as_bytes());
         let good = Message::new("noted", format!("after {how}"), b"");
-        let outcomes = consumer.process_batch(&[bad, good]).await;
-        assert_eq!(outcomes.unwrap(), [Retry, Processed], "{how}");
+        let first = Message::new("noted", format!("before {how}"), b"");
+        let outcomes = consumer.process_batch(&[first, bad, good]).await;
+        assert_eq!(outcomes.unwrap(), [Processed, Retry, Processed], "{how}");
     }
-    assert_eq!(database.ledger(), ["after goes on", "after returns"]);
+    assert_eq!(
+        database.ledger(),
+        [
+            "before goes on",
+            "after goes on",
+            "before returns",
+            "after returns"
+        ]
+    );
     assert_eq!(database.count("inbox_messages WHERE attempts = 1"), 2);
 }
 
@@ -56,6 +66,23 @@ async fn a_refused_copy_is_retried_with_deadpool() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_copy_is_retried_with_bb8() {
     check_refused(|it| it.bb8()).await;
+}
+
+/// The server passes the check, but the work may have acted on the answers of other statements.
+#[tokio::test(flavor = "multi_thread")]
+async fn key_process_commits_nothing_after_a_misread_check() {
+    let database = Inbox::new();
+    let proxy = Proxy::with_delay(&database, DELAY);
+    let mut client = proxy.deadpool().get().await.unwrap();
+    let (tx, message) = (
+        client.transaction().await.unwrap(),
+        Message::new("noted", "a", b"goes on"),
+    );
+    let result = Key::new("notes", "a").process(tx, &message, async |db| {
+        Ok(refused(db, &message, ()).await?)
+    });
+    assert_matches!(result.await, Ok(Handled::Failed(_)) | Err(_));
+    assert_eq!(database.count("ledger"), 0);
 }
 
 /// Drops the call while the proxy holds each of its answers in turn. The application then uses the connection.

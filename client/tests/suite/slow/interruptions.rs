@@ -23,6 +23,8 @@ const INSERT: &str = "INSERT INTO ledger VALUES ($1)";
 #[derive(Debug, Clone, Copy)]
 enum Call {
     Process,
+    /// Two transactions on one connection. With tokio-postgres, the second one's BEGIN flies with its take.
+    Two,
     List,
     Put,
 }
@@ -125,6 +127,13 @@ impl Call {
         let messages = [1, 2].map(|it| Message::new("noted", format!("{name}, message {it}"), b""));
         let outcomes = match self {
             Self::Process => vec![consumer.process(&messages[0]).await?],
+            Self::Two => {
+                consumer
+                    .clone()
+                    .batch_size(1)
+                    .process_batch(&messages)
+                    .await?
+            }
             Self::List => consumer.process_batch(&messages).await?,
             Self::Put => consumer
                 .put(&messages[0])
@@ -203,8 +212,12 @@ async fn interrupt<P: Application>(
 async fn sweep<P: Application>() {
     let database = &Inbox::new();
     let (observer, mut timeouts) = (&database.connect().await, Vec::new());
-    for (call, fewest) in [(Call::Process, 5), (Call::List, 6), (Call::Put, 3)] {
-        let mut next = 1;
+    for (call, mut next, fewest) in [
+        (Call::Process, 1, 5),
+        (Call::Two, 6, 9),
+        (Call::List, 1, 6),
+        (Call::Put, 1, 3),
+    ] {
         while interrupt::<P>(database, observer, (call, Interruption::Cancel, next)).await {
             interrupt::<P>(database, observer, (call, Interruption::Cut, next)).await;
             timeouts.push(interrupt::<P>(
