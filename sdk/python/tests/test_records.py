@@ -20,7 +20,7 @@ from sequential_inbox._kafka.offsets import Offsets
 from sequential_inbox.kafka import consume
 
 from stacks import NAMES, started
-from support import execute, ledger, value
+from support import execute, ledger, stored, value
 from topics import BOTH_STYLES, SENT_AT, Topic
 
 KEY = "orders", 0
@@ -126,6 +126,27 @@ def test_an_override_that_passes_its_messages_on_gets_whole_polls_at_a_third_sta
         stack.consumer_class = type("Router", (stack.consumer_class,), {"process_batch": process_batch})
         topic.consume_while(stack, stack.consumer("billing", stack.book), lambda: stack.until(lambda: len(ledger()) == 5))
     assert max(sizes) > 1 and "the third start" in caplog.text
+
+
+def test_the_stop_runs_what_waits_behind_the_suspects_but_no_other_backlog(topic: Topic) -> None:
+    """No workers run, so the second poll is buffered behind the first."""
+
+    def identify(message: Message) -> Message:
+        if message.id == "a4":
+            topic.stop.set()
+        return message
+
+    async def handle(db: Any, message: Message) -> None:
+        if message.id == "a4":
+            await stack.execute(db, "SELECT inbox.inbox_put('billing', 'x', 'x', payload_text => '')")
+        await stack.book(db, message)
+
+    topic.send_ids("a1 a2 a3 a4")
+    count_two_starts(topic)
+    with started("psycopg2", size=4) as stack, patch("sequential_inbox._kafka.reader.poll_size", return_value=2):
+        stack.consumer_class = type("Idle", (stack.consumer_class,), {"work": lambda _, __, stop: stop.wait()})
+        consume(stack.consumer("billing", handle), topic.config, [topic.name], identify=identify, stop=topic.stop)
+    assert (ledger(), stored()) == (["a1", "a2", "a3", "a4"], ["x"])
 
 
 def test_djangos_reader_keeps_no_connection_from_counting_a_start(topic: Topic) -> None:

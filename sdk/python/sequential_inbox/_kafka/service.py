@@ -188,7 +188,9 @@ class Service:
             await self.style.wait(ending.halting, TICK_SECONDS)
         if self.starts.has_stored and (ending.finish_on_stop or not backlog) and not ending.is_aborted():
             await ending.reader.join(self.style, working, math.inf)
-            await repeat(ending, self.stored.finish)
+            # Without the option, this may be a service, whose stop must not wait for a backlog of other messages.
+            most = math.inf if ending.finish_on_stop else self.starts.left_to_workers
+            await repeat(ending, partial(self.stored.finish, most))
         ending.halting.set()
 
     async def process(self, message: Message) -> object:

@@ -49,6 +49,8 @@ class Starts:
         self.partitions: defaultdict[Key, Start] = defaultdict(Start)
         self.is_repeating = False  # whether the last call of the inbox has failed
         self.has_stored = False  # whether a suspect was new to the inbox
+        self.left_to_workers = 0  # the stored suspects, and the messages that may have been buffered behind them
+        self.is_buffering = False  # whether each call of process_batch() since the last suspect has left some of those
 
     def has_started(self, key: Key) -> bool:
         """Any thread can call it."""
@@ -111,7 +113,13 @@ class Starts:
 
     def note_stored(self, start: Start) -> None:
         """Any thread can call it. The records that are marked already stay suspects."""
-        start.is_suspect, self.has_stored = False, True
+        start.is_suspect, self.has_stored, self.is_buffering = False, True, True
+
+    def note_outcomes(self, outcomes: object, messages: int) -> None:
+        """Takes the result of process_batch(), which can be anything if that is overridden."""
+        if self.is_buffering:
+            left = outcomes.count("not_taken") if isinstance(outcomes, list) else messages
+            self.left_to_workers, self.is_buffering = self.left_to_workers + left, left > 0
 
 
 def names_and_timestamps(records: list[Record]) -> tuple[list[str], list[int]]:

@@ -18,19 +18,20 @@ class Stored:
         self.leased: list[Message] = []  # what the last poll has returned, until that has an outcome
         self.is_finished = False
 
-    async def finish(self) -> None:
-        """Runs one message at a time, because any of them may crash the process (W20).
+    async def finish(self, most: float) -> None:
+        """Runs up to `most` messages, one at a time, because any of them may crash the process (W20).
 
         Messages that keep postponing themselves would always be due, so it also ends when one comes again, and none has
         been processed in between.
         """
         tried: set[int | None] = set()
-        while not self.is_aborted():
+        while most > 0 and not self.is_aborted():
             self.leased = self.leased or await self.processor.poll(1)
             if not self.leased:
                 self.is_finished = True
                 return
             outcome, message = await self.process(self.leased[0]), self.leased.pop()
+            most -= 1
             if outcome == "processed":
                 tried.clear()
             elif message.message_id in tried:
