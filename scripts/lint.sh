@@ -4,7 +4,7 @@
 #     scripts/lint.sh format    format of the Rust code, and width of the SQL
 #     scripts/lint.sh clippy    compiler and clippy
 #     scripts/lint.sh doc       documentation of the Rust code
-#     scripts/lint.sh scripts   shell, and the Java outside sdk/; scripts/sdk/ lints the rest
+#     scripts/lint.sh scripts   shell, Go, and the Java outside sdk/; scripts/sdk/ lints the rest
 
 . "$(dirname "$0")/lib/common.sh"
 load_setup
@@ -32,6 +32,7 @@ scripts)
     need shellcheck
     shellcheck --external-sources --severity=warning .ci/run scripts/*.sh scripts/*/*.sh
     build_java
+    lint_go
     ;;
 *) fail "expected format, clippy, doc or scripts, not '${1:-}'" ;;
 esac

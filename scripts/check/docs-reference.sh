@@ -25,7 +25,7 @@ CREATE TEMPORARY VIEW function AS
 -- The page writes "=" for DEFAULT, no casts, and OUT arguments as a table.
 SELECT 'Function', regexp_replace(regexp_replace(regexp_replace(
     replace(format('%s(%s)%s', name, pg_get_function_arguments(oid), ' → ' || pg_get_function_result(oid)), ' DEFAULT ', ' = '),
-    '_inbox_no_payload(_text)?[(][)]', 'omitted', 'g'), ', OUT (.*)[)] → record', ') → TABLE(\1)'), '::[a-z ]+(\[\])?|OUT |IN ', '', 'g')
+    '_inbox_no_payload(_text)?[(][)]', 'omitted', 'g'), ', OUT (.*)[)] → record', ') → TABLE(\1)'), '::[a-z ]+(\[\])?|\m(OUT|IN) ', '', 'g')
 FROM function;
 
 -- The page says that there is none.

@@ -1,4 +1,5 @@
-# Sourced, after common.sh, by scripts that run or check the examples. Their libraries come from PyPI, npm and Debian.
+# Sourced, after common.sh, by scripts that run or check the examples. Their libraries come from PyPI, npm, Go's
+# module proxy and Debian.
 # shellcheck disable=SC2034,SC2154 # the other scripts use our variables, and common.sh sets the rest
 
 . scripts/lib/packages.sh
@@ -15,4 +16,27 @@ build_java() {
     ln --symbolic --force --target-directory="$folder" /usr/share/java/{postgresql,HikariCP,slf4j-api,slf4j-nop}.jar
     javac -Xlint:all,-path -Werror -cp "$folder/*" -d "$folder" \
         examples/java/Consumer.java "$drivers"/{Autocommit,Driver}.java
+}
+
+# Prints the folder of the Go example's driver, which replaces its main.go.
+prepare_go_driver() {
+    local folder=$EXAMPLES_BUILD/go
+    mkdir -p "$folder"
+    cp examples/go/{go.mod,go.sum,consumer.go} "$drivers/driver.go" "$folder"
+    say "$folder"
+}
+
+build_go() {
+    need go
+    CGO_ENABLED=0 go -C examples/go build -buildvcs=false -o "$EXAMPLES_BUILD/go/example"
+    CGO_ENABLED=0 go -C "$(prepare_go_driver)" build -buildvcs=false -o driver
+}
+
+lint_go() {
+    local folder changes
+    need go
+    for folder in examples/go "$(prepare_go_driver)"; do
+        changes=$("$(go env GOROOT)/bin/gofmt" -d "$folder") && [ -z "$changes" ] || fail "run gofmt: $changes"
+        CGO_ENABLED=0 go -C "$folder" vet
+    done
 }

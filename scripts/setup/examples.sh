@@ -4,8 +4,9 @@
 . "$(dirname "$0")/../lib/common.sh"
 . scripts/lib/examples.sh
 
-need nats-server pgbouncer venv npm javac jdbc mvn
+need nats-server pgbouncer venv npm javac jdbc mvn go
 scripts/sdk/python.sh build
 scripts/sdk/node.sh build
 scripts/sdk/spring.sh build >/dev/null
 build_java
+build_go

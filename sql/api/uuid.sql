@@ -29,6 +29,18 @@ LANGUAGE sql RETURN @extschema@.inbox_fail(
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'the same for a uuid';
 
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type varchar, idempotence_id uuid, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type, idempotence_id::text, sequence_instance_id, error, retry_after, payload, message_key, headers,
+    "position", payload_text);
+COMMENT ON FUNCTION @extschema@.inbox_fail(varchar, uuid, bigint, text, interval, bytea, bytea, jsonb, bigint, text) IS
+    'the same for a uuid';
+
 CREATE OR REPLACE FUNCTION @extschema@.inbox_lookup(id1 text, id2 uuid)
 RETURNS TABLE (
     kind text, claimed_at timestamptz, attributes jsonb, sequence_instance_id bigint, message_id bigint, state text,

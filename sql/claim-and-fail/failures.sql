@@ -264,6 +264,24 @@ END $$;
 COMMENT ON FUNCTION @extschema@.inbox_fail(text, text, bigint, text, interval, bytea, bytea, jsonb, bigint) IS
     'records a failure and deletes the claim, so that a resend can win; false: the message is processed or skipped';
 
+-- Grants, dumps, users' views and calls that wait for an upgrade all need the signature above, so payload_text is in an
+-- overload. Its message_type is varchar, so that a call without payload_text is not ambiguous, but prefers text.
+CREATE OR REPLACE FUNCTION @extschema@.inbox_fail(
+    message_type varchar, idempotence_id text, sequence_instance_id bigint DEFAULT NULL, error text DEFAULT NULL,
+    retry_after interval DEFAULT NULL, payload bytea DEFAULT @extschema@._inbox_no_payload(),
+    message_key bytea DEFAULT NULL, headers jsonb DEFAULT NULL, "position" bigint DEFAULT NULL,
+    payload_text text DEFAULT @extschema@._inbox_no_payload_text())
+RETURNS boolean
+LANGUAGE sql RETURN @extschema@.inbox_fail(
+    message_type::text, idempotence_id, sequence_instance_id, error, retry_after,
+    CASE
+        WHEN @extschema@._inbox_was_payload_passed(payload, payload_text)
+        THEN @extschema@._inbox_payload(payload, payload_text) ELSE payload
+    END,
+    message_key, headers, "position");
+COMMENT ON FUNCTION @extschema@.inbox_fail(varchar, text, bigint, text, interval, bytea, bytea, jsonb, bigint, text) IS
+    'the same, but the payload can also be a string';
+
 -- Locks, in this order: the sequence instance, the claim, and the message's row in sequenced_message.
 CREATE OR REPLACE FUNCTION @extschema@.inbox_fail_message(
     message_id bigint, error text DEFAULT NULL, retry_after interval DEFAULT NULL)

@@ -24,8 +24,8 @@ BEGIN
             THEN comment IS DISTINCT FROM 'internal' AND obj_description(messages, 'pg_class') IS NOT NULL
         -- A public object is foreign if the installed version is older than the one that has added its name.
         ELSE installed < CASE
-            WHEN o.name IN ('sequential_inbox_load_ended', 'inbox_type') THEN '{0,19}'
-            WHEN o.identity ~ 'inbox_receive.*,text[)]' THEN '{0,19}'
+            WHEN o.name IN ('sequential_inbox_load_ended', 'inbox_type', 'inbox_text', 'inbox_retry_all') THEN '{0,19}'
+            WHEN o.identity ~ 'inbox_(fail[(]|receive).*,text[)]' THEN '{0,19}'
             WHEN o.name ~ '^inbox_(offset_note|note_offsets|start_reading|check_replay|allow_replay)' THEN '{0,19}'
             WHEN o.name = 'inbox_skipped_messages' OR o.identity ~ 'inbox_skip[(]bigint,' THEN '{0,18}'
             WHEN o.name ~ '^inbox_(postpone|pause|resume|paused_consumer)$' THEN '{0,6}'

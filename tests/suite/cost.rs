@@ -31,6 +31,25 @@ pub fn measure(session: &mut QuietSession, query: &str, returns: u64) -> Cost {
     Cost { pages, rows }
 }
 
+/// Does the same for a procedure that commits, which EXPLAIN cannot run. It counts only the pages of tables and indexes.
+#[track_caller]
+pub fn measure_procedure(session: &mut QuietSession, call: &str, result: &str) -> Cost {
+    let total = |session: &mut QuietSession| {
+        session.run("SELECT pg_stat_force_next_flush()");
+        let pages =
+            "SELECT sum(heap_blks_read + heap_blks_hit + coalesce(idx_blks_read + idx_blks_hit, 0))
+                     FROM pg_statio_user_tables";
+        let rows = "SELECT sum(seq_tup_read + coalesce(idx_tup_fetch, 0)) FROM pg_stat_user_tables";
+        [pages, rows].map(|it| session.number(it))
+    };
+    session.run("VACUUM sequenced_message, sequence_instance");
+    let before = total(session);
+    session.expect(call, result);
+    let after = total(session);
+    let (pages, rows) = (after[0] - before[0], after[1] - before[1]);
+    Cost { pages, rows }
+}
+
 /// What ten times the size may cost, as a factor. Both leave room for deeper indexes.
 #[derive(Debug, Clone, Copy)]
 pub enum Growth {

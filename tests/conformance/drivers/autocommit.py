@@ -1,4 +1,4 @@
-"""Claims with psycopg, for suite/tools/autocommit.rs."""
+"""Claims and retries with psycopg, for suite/tools/autocommit.rs."""
 
 import sys
 
@@ -17,3 +17,5 @@ with psycopg.connect(autocommit=True, prepare_threshold=2 if may_prepare else No
         with db.transaction():
             [(is_new,)] = db.execute(CLAIM, [str(number)])
         print(sqlstate, is_new)
+    [counts] = db.execute("CALL inbox.inbox_retry_all(%s, per_second => %s)", ["mail", 100])
+    print(*counts)

@@ -1,4 +1,4 @@
-// Claims with pg, for suite/tools/autocommit.rs.
+// Claims and retries with pg, for suite/tools/autocommit.rs.
 
 import pg from "pg";
 
@@ -16,4 +16,6 @@ for (let id = 0; id < rounds; id++) {
   client.release();
   console.log(`${sqlstate} ${rows[0].is_new}`);
 }
+const [counts] = (await pool.query("CALL inbox.inbox_retry_all($1, per_second => $2)", ["mail", 100])).rows;
+console.log(`${counts.retried} ${counts.left_out}`);
 await pool.end();

@@ -89,7 +89,12 @@ pub fn handler_always_fails(run: &mut Run, consumer: &str) {
     run.deliver(&messages);
     run.expect(consumer, &[]);
     run.expect_calls(MAX_ATTEMPTS);
-    run.resolve_dead_letter(&messages[0], "the handler failed", "inbox_retry");
+    // The error has a NUL, so `inbox_text` writes it in hexadecimal.
+    let reason = match run.example {
+        Example::Go => &hex::encode("the handler failed"),
+        _ => "the handler failed",
+    };
+    run.resolve_dead_letter(&messages[0], reason, "inbox_retry");
     run.expect(consumer, held_back);
 }
 

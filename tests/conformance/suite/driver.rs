@@ -18,6 +18,7 @@ pub enum Example {
     Webhook,
     Typescript,
     Java,
+    Go,
     Spring,
     Sql,
     RustSqlx,
@@ -128,11 +129,14 @@ impl Example {
             Self::RustOrYours if your_driver().is_some() => &[&yours],
             Self::RustSqlx | Self::RustOrYours => &[RUST],
             Self::Nats | Self::Webhook => &["silent_rollback"],
-            Self::Sql => &[],
+            Self::Go | Self::Sql => &[],
             Self::Java => &["surrogates"],
         };
         match wanted {
-            Trait::Complete => !matches!(self, Self::Nats | Self::Webhook | Self::Java | Self::Sql),
+            Trait::Complete => !matches!(
+                self,
+                Self::Nats | Self::Webhook | Self::Java | Self::Go | Self::Sql
+            ),
             Trait::NulCharacters => self != Self::Sql,
             _ => lists
                 .join(" ")
@@ -176,6 +180,7 @@ impl Example {
                 ]);
                 command
             }
+            Self::Go => service(database, &built("go/driver"), &[]),
             Self::RustSqlx => rust("sqlx"),
             Self::RustOrYours => match your_driver() {
                 Some(command) => service(database, "sh", &["-c", &format!("exec {command}")]),

@@ -18,6 +18,14 @@ SELECT inbox_put('plain', 'm1', NULL, 'first', message_key => 'key', headers => 
 SELECT id, payload_text, message_key, headers FROM inbox_poll('plain');
 ROLLBACK TO clean;
 
+-- inbox_fail() stores a text as it is, and NULL as it does for bytes. A driver's varchar selects the same overload.
+SELECT inbox_fail('plain', 'm1', payload_text => 'a\\b'), inbox_fail('plain', 'm2', payload_text => NULL),
+    inbox_fail('plain', 'm3', payload_text => NULL, headers => '{}'), inbox_fail('plain'::varchar, 'm4'::varchar, headers => '{}'),
+    inbox_fail('plain'::varchar, 'm5', NULL, NULL, NULL, 'bytes'), inbox_fail('plain', uuid_in(repeat('0', 32)::cstring), payload_text => '');
+SELECT left(idempotence_id, 2), convert_from(payload, 'UTF8'), payload IS NULL, is_tombstone FROM sequenced_message ORDER BY id;
+SELECT inbox_fail('plain', 'm6', payload => 'a', payload_text => 'b');
+ROLLBACK TO clean;
+
 -- A resend that replaces a dead letter replaces its key and headers, too, and a tombstone its payload.
 SELECT inbox_record_failure('numbers', 'n1', 'k', 'old', message_key => 'key', headers => '{}'), puts('numbers', 'n1', payload => NULL),
     stores('numbers');

@@ -18,7 +18,8 @@ CREATE TEMP VIEW argument AS
         END AS valid
     FROM pg_proc p CROSS JOIN generate_series(1, p.pronargs) AS n
     WHERE p.pronamespace = 'public'::regnamespace AND p.proname ^@ 'inbox_' AND n <= p.pronargs - p.pronargdefaults
-        AND p.proname !~ 'take|put|record_failure|postpone|fail_attempt|receive_batch';     -- they need a payload: see protocol.sql and batches.sql
+        AND p.proname !~ 'take|put|record_failure|postpone|fail_attempt|receive_batch'     -- they need a payload: see protocol.sql and batches.sql
+        AND p.proname NOT IN ('inbox_retry_all', 'inbox_text');     -- a procedure, and a function that takes anything
 -- The SQLSTATE of a call in which one argument has another value.
 CREATE FUNCTION state_with(called oid, changed integer, value text) RETURNS text LANGUAGE sql AS $$
     SELECT (error_of(format('SELECT %s(%s)', called::regproc,

@@ -109,6 +109,7 @@ const CALLS: &[&str] = &[
     "inbox_take('account', 'new', 'gap', 'x', NULL, 1), inbox_done()",
     "inbox_take_batch('order', '{a, b}', '{new, tidy}', '{x, x}', '{placed, reviewed}'), inbox_done()",
     "inbox_take_batch('account', '{a, b}', '{new, account}', '{x, x}', NULL, '{1, 2}'), inbox_done()",
+    "inbox_text('x')",
     "inbox_try_claim('placed', 'new', inbox_sequence('order', 'tidy'))",
     "inbox_type('order', 'placed')",
     ALERTS,
@@ -116,10 +117,11 @@ const CALLS: &[&str] = &[
     GAPS,
 ];
 
-/// The first only repeats `inbox_housekeeping`, and the others read no context.
+/// The first two commit. One only repeats `inbox_housekeeping`, and `stored/cost.rs` measures the other. The rest read no
+/// context.
 const NOT_MEASURED: &str =
-    "{inbox_run_housekeeping, inbox_grant, inbox_reset, inbox_stat_counters, inbox_stat_reset,
-    inbox_version}";
+    "{inbox_run_housekeeping, inbox_retry_all, inbox_grant, inbox_reset, inbox_stat_counters,
+    inbox_stat_reset, inbox_version}";
 
 /// Returns the statement for a call, or for the recipe under a heading of the manual.
 fn statement(call: &str) -> String {

@@ -1,7 +1,8 @@
-//! The guard against autocommit with each driver, directly and through PgBouncer.
+//! The guard against autocommit and `inbox_retry_all` with each driver, directly and through PgBouncer.
 //!
 //! Each program claims a new id without a transaction, and then in one. It repeats that until its driver prepares the
-//! statement, and prints the SQLSTATE of the first claim and the result of the second.
+//! statement, and prints the SQLSTATE of the first claim and the result of the second. Then it prints the result
+//! of the procedure, which must be able to commit.
 
 use std::process::Command;
 
@@ -16,6 +17,7 @@ use crate::{
 };
 
 const CLAIM: &str = "SELECT inbox.inbox_claim('billing', $1::text)";
+const RETRY_ALL: &str = "CALL inbox.inbox_retry_all($1, per_second => $2)";
 const ROUNDS: usize = 7;
 
 /// The second claim is only true if the first one has left nothing behind. A program gets the port, and whether it may
@@ -31,8 +33,15 @@ fn is_guarded(program: impl Fn(&Database, u16, bool) -> Vec<String>) {
     }
     for edition in EDITIONS {
         for (port, may_prepare) in [(cluster().port(), true), (pgbouncer.port(), false)] {
-            let answers = program(&edition.database(), port, may_prepare);
-            assert_eq!(answers, ["2D000 true"; ROUNDS], "{edition:?} at {port}");
+            let database = edition.database();
+            database.execute(
+                "SELECT inbox.inbox_grant('service', 'operator');
+                 SELECT inbox.inbox_record_failure('mail', id, NULL, '', max_attempts => 1)
+                 FROM unnest('{a, b, NULL}'::text[]) AS id",
+            );
+            let answers = program(&database, port, may_prepare);
+            let expected = [&["2D000 true"; ROUNDS][..], &["2 1"]].concat();
+            assert_eq!(answers, expected, "{edition:?} at {port}");
         }
     }
 }
@@ -87,7 +96,16 @@ fn tokio_postgres() {
             transaction.commit().unwrap();
             format!("{code} {is_new}")
         };
-        (0..ROUNDS).map(|it| it.to_string()).map(round).collect()
+        let mut answers: Vec<_> = (0..ROUNDS).map(|it| it.to_string()).map(round).collect();
+        let row = match may_prepare {
+            true => client.query_one(RETRY_ALL, &[&"mail", &100.0]),
+            false => {
+                client.query_typed_one(RETRY_ALL, &[(&"mail", Type::TEXT), (&100, Type::INT4)])
+            }
+        };
+        let row = row.unwrap();
+        answers.push(format!("{} {}", row.get::<_, i64>(0), row.get::<_, i64>(1)));
+        answers
     });
 }
 
@@ -115,6 +133,10 @@ fn sqlx() {
                 transaction.commit().await.unwrap();
                 answers.push(format!("{code} {is_new}"));
             }
+            let call = sqlx::query_as::<_, (i64, i64)>(RETRY_ALL).persistent(may_prepare);
+            let row = call.bind("mail").bind(100).fetch_one(&mut connection).await;
+            let (retried, left_out) = row.unwrap();
+            answers.push(format!("{retried} {left_out}"));
             answers
         })
     });

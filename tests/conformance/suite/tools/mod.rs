@@ -1,9 +1,11 @@
 //! The clients and examples that need more than Rust and PostgreSQL. `scripts/setup/examples.sh` builds them.
 
 mod autocommit;
+mod go;
 mod pooler;
 mod services;
 mod spring_transactions;
+mod texts;
 
 use inbox_test_support::Database;
 

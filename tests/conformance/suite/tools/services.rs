@@ -296,13 +296,13 @@ fn folder_with(program: &str) -> TempDir {
 }
 
 /// Its handler fails once, so `work` must retry the first message and then release the second.
-fn runs_until_sigterm(folder: &TempDir, interpreter: &str, program: &str) {
+pub fn runs_until_sigterm(folder: impl AsRef<Path>, program: &str, arguments: &[&str]) {
     for edition in EDITIONS {
         let database = edition.database();
         database.execute("ALTER TABLE ledger ADD CHECK (entry > 1)");
-        let mut command = service(&database, interpreter, &[program]);
+        let mut command = service(&database, program, arguments);
         let url = format!("postgres:///{}", database.name());
-        let mut worker = Process::start(command.env("DATABASE_URL", url).current_dir(folder));
+        let mut worker = Process::start(command.env("DATABASE_URL", url).current_dir(&folder));
         worker.log_with("evt-1");
         database.execute(
             "UPDATE inbox.sequenced_message SET next_attempt_at = now() WHERE state = 'FAILED'",
@@ -332,7 +332,7 @@ mod python {
     #[test]
     fn a_psycopg_worker_needs_15_lines() {
         let folder = folder_with("python/worker.py");
-        runs_until_sigterm(&folder, &built("python/bin/python"), "worker.py");
+        runs_until_sigterm(&folder, &built("python/bin/python"), &["worker.py"]);
     }
 }
 
@@ -354,6 +354,6 @@ mod node {
             .output()
             .unwrap();
         assert!(compiler.status.success(), "{compiler:?}");
-        runs_until_sigterm(&folder, "node", "worker.js");
+        runs_until_sigterm(&folder, "node", &["worker.js"]);
     }
 }

@@ -55,6 +55,8 @@ const CALLS: &str = r#"
     SELECT inbox_sequence('order'@, 'h'@) = inbox_sequence('order'@, 'H'@)
     SELECT inbox_claim('a'@, 'h'@, i), inbox_try_claim('A'@, 'h'@, i) FROM inbox_sequence('order', 'h') AS i
     SELECT inbox_fail('a'@, 'h'@, inbox_sequence('order', 'h'), 'failed'@), inbox_fail('q'@, 'h'@, error => 'failed'@)
+    SELECT inbox_fail('q'@, 'text'@, error => 'Failed'@, payload_text => '-'@)
+    CALL inbox_retry_all('q'@, 'q'@, 'F%'@)
     SELECT inbox_fail_message(id, 'again'@) FROM inbox_dead_letters WHERE idempotence_id = 'h'
     SELECT (inbox_fail_attempt('line'@, 'i'@, 'i'@, 'x', 'failed'@)).result
     SELECT (inbox_fail_attempt('q'@, 'i'@, NULL, 'x', 'failed'@)).result

@@ -2,6 +2,8 @@
 
 mod collations;
 mod ended;
+mod interrupted;
 mod loss;
 mod order;
 mod retried;
+mod retry_all;

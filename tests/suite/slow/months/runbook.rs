@@ -115,26 +115,6 @@ fn missing_housekeeping_raises_an_alert() {
 }
 
 #[test]
-fn the_first_retry_of_the_manual_commits_each_context() {
-    let page = manual("operating.md");
-    let block = recipes(&page, "## Dead letters").next().unwrap();
-    // A block with COMMIT cannot share a query with another statement.
-    let retry = block.split_inclusive("END $$;").next().unwrap();
-    in_both_editions(|edition| {
-        let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
-        let operator = &mut edition.session(&[declaration]);
-        operator.run("SELECT inbox_fail('billing', 'no payload', inbox_sequence('billing', 'c'))");
-        operator.dead_letter("'billing', '1', 'a', 'x'");
-        operator.dead_letter("'billing', '2', 'b', 'x'");
-        let handler = &mut Session::new(&operator.database);
-        handler.run("BEGIN; SELECT FROM sequence_instance WHERE context_id = 'b' FOR UPDATE");
-        operator.run("SET lock_timeout = '1s'");
-        operator.expect_error(retry, "55P03");
-        assert_eq!(operator.drain("billing"), "1");
-    });
-}
-
-#[test]
 fn a_payload_is_not_replaced_while_a_worker_has_the_old_one() {
     let page = manual("repairs.md");
     let replace = recipes(&page, "## Replace a payload").nth(1).unwrap();

@@ -2,7 +2,7 @@
 //! size.
 
 use crate::{
-    cost::{ALL, Growth, Ordering, assert_growth, measure},
+    cost::{ALL, Growth, Ordering, assert_growth, measure, measure_procedure},
     editions::in_both_editions,
     quiet::QuietSession,
     session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session},
@@ -306,5 +306,38 @@ fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
                 .all(|(small, large)| large < small + 15),
             "put and take read {small:?} pages, and {large:?} at ten times the backlog"
         );
+    });
+}
+
+/// `RETRIED=10000` compares 10,000 dead letters with 100,000.
+#[test]
+fn retrying_all_dead_letters_is_linear() {
+    let size = std::env::var("RETRIED").map_or(60, |it| it.parse().unwrap());
+    in_both_editions(|edition| {
+        for (ordering, per_context) in [
+            (Ordering::Plain, 1),
+            (Ordering::Conditions, 2),
+            (Ordering::Arrival, ALL),
+            (Ordering::Position, ALL),
+        ] {
+            assert_growth(edition, Growth::Linear, size, |session, name, size| {
+                ordering.declare(session, name);
+                session.run(&format!(
+                    "UPDATE sequence_type SET on_failure = 'skip' WHERE name = '{name}'"
+                ));
+                let context = format!(
+                    "(SELECT 'c' || n / {per_context} FROM sequence_type WHERE name = '{name}')"
+                );
+                session.run(&format!(
+                    "DO $$ BEGIN FOR n IN 0 .. {size} - 1 LOOP
+                         PERFORM inbox_record_failure('{name}', n::text, {context}, 'x', 'failed', '{name}.step', n + 1,
+                             max_attempts => 1);
+                         COMMIT;
+                     END LOOP; END $$"
+                ));
+                let call = format!("CALL inbox_retry_all('{name}')");
+                measure_procedure(session, &call, &format!("{size}|0"))
+            });
+        }
     });
 }
