@@ -7,6 +7,7 @@ Each part imports only those above it:
 
 | part | job |
 |---|---|
+| _libraries/ | the private members of the drivers and ORMs that we use |
 | _styles/ | threads and asyncio, behind one interface |
 | _inbox/ | the thin client: SQL calls, their transactions, and the drivers |
 | _processing/ | one transaction of the handler: for a message, a batch or a list |
@@ -16,7 +17,7 @@ Each part imports only those above it:
 | _kafka/ | the loop behind kafka.py |
 
 The logic is written once, as coroutines, which a Style runs with threads or with asyncio. A consumer has only its options,
-which are its Policy, and its public methods. Behind those is one object for each duty, and Parts in _consumer.py connects
+which are a Policy, and its public methods. Behind those is one object for each duty, and Parts in _consumer.py connects
 them: Transactions begins and commits on a Database, Inbox calls the SQL functions, HandlerRunner runs the handler,
 Processor takes one message from its start to its outcome, and Scheduler runs a call.
 

@@ -7,7 +7,8 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
-from typing import Any, ClassVar
+from dataclasses import fields
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from ._inbox.calls import Inbox
 from ._inbox.message import Message, Outcome
@@ -22,12 +23,14 @@ from ._workers.captured import Captured
 from ._workers.signals import stop_for_work
 from ._workers.workers import Process, Workers
 
+OPTIONS = [it.name for it in fields(Policy)]
+
 
 class Parts:
-    """The objects that do one consumer's work. `policy` is the consumer itself, so they see each change of its options."""
+    """The objects that do one consumer's work."""
 
     def __init__(self, policy: Policy[Any], database: Database, style: Style) -> None:
-        self.policy, self.style = policy, style
+        self.policy, self.database, self.style = policy, database, style
         self.inbox = Inbox(policy, Transactions(policy, database, style))
         self.processor = Processor(policy, self.inbox, database, style)
         self.scheduler = Scheduler(self.processor)
@@ -62,10 +65,29 @@ class AnyStyle[Handler: AnyHandler](Policy[Handler], ABC):
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._parts = Parts(self, self._database(), self._style)
+        self._assemble()
+
+    def _assemble(self) -> None:
+        """The parts get a copy of the options. A reference to the consumer would be a cycle, and delay the end of its pool."""
+        policy = Policy(**{it: getattr(self, it) for it in OPTIONS})
+        self._parts = Parts(policy, self._database(policy), self._style)
 
     @abstractmethod
-    def _database(self) -> Database: ...
+    def _database(self, policy: Policy[Any]) -> Database: ...
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __setattr__(self, name: str, value: object) -> None:
+            """Passes a changed argument of the constructor on to the parts."""
+            super().__setattr__(name, value)
+            if "_parts" in vars(self) and name in (*OPTIONS, "pool", "engine"):
+                setattr(self._parts.policy if name in OPTIONS else self._parts.database, name, value)
+
+    def __copy__(self) -> Self:
+        """A copy needs its own parts, or a change of its options would reach the original."""
+        vars(other := object.__new__(type(self))).update(vars(self))
+        other._assemble()
+        return other
 
     def is_alive(self) -> bool:
         """Returns whether work() runs, and no handlers or `identify` hold it up for over a lease. Any thread can call it."""

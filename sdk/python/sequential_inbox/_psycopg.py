@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -13,13 +13,14 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from ._consumer import Async, Blocking
 from ._inbox.deadline import Deadline
+from ._inbox.drivers import check_driver
 from ._inbox.drivers.psycopg import Psycopg
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
 from ._inbox.transaction import Database, Transaction, rollback_after_failed_commit
 from ._inbox.values import wrong_type
-from ._processing.proxy import ConnectionProxy
-from ._styles.threads import may_block
+from ._processing.loan import Loan
+from ._processing.policy import Policy
 
 TEXT = types["text"].oid
 
@@ -43,9 +44,10 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
         super().__post_init__()
         if isinstance(self.pool, AsyncConnectionPool):
             raise TypeError("an AsyncConnectionPool needs an AsyncConsumer")
+        check_driver("psycopg")
 
-    def _database(self) -> Database:
-        return Pool(self)
+    def _database(self, policy: Policy[Any]) -> Database:
+        return Pool(self.pool, policy)
 
 
 @dataclass
@@ -56,29 +58,27 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
         super().__post_init__()
         if isinstance(self.pool, ConnectionPool):
             raise TypeError("an AsyncConsumer needs an AsyncConnectionPool")
+        check_driver("psycopg")
 
-    def _database(self) -> Database:
-        return AsyncPool(self)
+    def _database(self, policy: Policy[Any]) -> Database:
+        return AsyncPool(self.pool, policy)
 
 
 @dataclass
 class Pool(Database):
-    consumer: Consumer
+    pool: ConnectionPool[Any]
+    policy: Policy[Any]
 
     def pool_key(self) -> object:
-        return self.consumer.pool
+        return self.pool
 
     def pool_size(self) -> float:
-        return self.consumer.pool.max_size or math.inf  # a null pool can have no limit
+        return self.pool.max_size or math.inf  # a null pool can have no limit
 
     @asynccontextmanager
     async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        pool, is_test, block = self.consumer.pool, self.consumer.test_pool, None
-        with (
-            pool.connection() as db,
-            deadline.watch((driver := Psycopg(db)).cut),
-            driver.waiting_in_libpq() if may_block() and not is_test else nullcontext(),  # a test shares it
-        ):
+        pool, is_test, block = self.pool, self.policy.test_pool, None
+        with pool.connection() as db, deadline.watch((driver := Psycopg(db)).cut):
             try:
                 await (transaction := PsycopgTransaction(driver, deadline)).prepare(is_test)
                 async with rollback_after_failed_commit(driver, deadline):
@@ -103,17 +103,18 @@ class Pool(Database):
 
 @dataclass
 class AsyncPool(Database):
-    consumer: AsyncConsumer
+    pool: AsyncConnectionPool[Any]
+    policy: Policy[Any]
 
     def pool_key(self) -> object:
-        return self.consumer.pool
+        return self.pool
 
     def pool_size(self) -> float:
-        return self.consumer.pool.max_size or math.inf  # a null pool can have no limit
+        return self.pool.max_size or math.inf  # a null pool can have no limit
 
     @asynccontextmanager
     async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        pool, is_test, block = self.consumer.pool, self.consumer.test_pool, None
+        pool, is_test, block = self.pool, self.policy.test_pool, None
         async with pool.connection() as db:
             try:
                 with deadline.watch((driver := Psycopg(db)).cut), driver.beginning_at(isolation):
@@ -160,7 +161,7 @@ class PsycopgTransaction(Transaction):
 
     def __init__(self, driver: Psycopg, deadline: Deadline) -> None:
         self.driver, self.db, self.deadline = driver, driver.db, deadline
-        self.proxy: ConnectionProxy | None = None
+        self.loan: Loan | None = None
 
     async def prepare(self, is_test: bool) -> None:
         """Checks whether the connection already has a transaction: a test's, or one of the pool's hooks.
@@ -194,22 +195,15 @@ class PsycopgTransaction(Transaction):
             return self.db.cursor(row_factory=decoded_row).execute(sql, values).fetchall()
         return await (await self.db.cursor(row_factory=decoded_row).execute(sql, values)).fetchall()
 
-    async def execute(self, sql: str) -> None:
-        """A cursor would cost the client more than its prepared statement saves the server."""
-        if sql.isascii() and not self.db._pipeline:
-            await self.driver.send((sql % ()).encode())
-        else:
-            await super().execute(sql)
-
     @asynccontextmanager
     async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[object]]:
-        self.proxy = proxy = ConnectionProxy(self.driver)
+        self.loan = loan = Loan(self.driver)
         try:
-            yield (proxy,)
+            yield (loan.proxy(),)
         finally:
-            proxy._revoke()
+            loan.revoke()
 
     async def abort(self) -> None:
-        if self.proxy:
-            self.proxy._revoke()
+        if self.loan:
+            self.loan.revoke()
         await self.driver.disconnect()

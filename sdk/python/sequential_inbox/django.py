@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, c
 from contextvars import Context
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any, cast
+from typing import Any
 
 from django.core.cache import caches
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -17,13 +17,14 @@ from django.utils.connection import ConnectionProxy
 
 from ._consumer import Blocking
 from ._inbox.deadline import Deadline
-from ._inbox.drivers import driver_class
+from ._inbox.drivers import check_driver, driver_class
 from ._inbox.drivers.base import LOGIN_SECONDS, Driver, lacks_login_limit
 from ._inbox.errors import log_callback
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
 from ._inbox.transaction import ENDED, Database, Transaction, rollback_after_failed_commit
 from ._inbox.values import wrong_type
+from ._libraries import django as private
 from ._processing.policy import Policy
 from ._styles.style import Event
 from ._styles.threads import Threads
@@ -58,6 +59,11 @@ class Consumer(Blocking[Callable[[Message], object]]):
 
     _style = _DjangoThreads()
 
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        check_driver(private.driver_name())
+        private.check()
+
     def put(self, message: Message, *, within: object = None) -> None:
         """Stores the message for work(). With django.db.connection as `within`, it joins your atomic block.
 
@@ -74,8 +80,8 @@ class Consumer(Blocking[Callable[[Message], object]]):
             )
         super().work(concurrency, stop)
 
-    def _database(self) -> Database:
-        return _DefaultDatabase(self)
+    def _database(self, policy: Policy[Any]) -> Database:
+        return _DefaultDatabase(policy)
 
 
 @dataclass
@@ -144,16 +150,15 @@ class _DjangoTransaction(Transaction):
 
     @asynccontextmanager
     async def lend(self, message: Message | None, in_batch: bool) -> AsyncIterator[tuple[()]]:
-        earlier = len(self.db.run_on_commit)
-        self.db.execute_wrappers.insert(0, self.guard)  # execute_wrapper() would remove the last one, whoever has added it
-        try:
-            with nullcontext() if threading.current_thread() is self.thread else self.share_connections(), _as_a_request():
-                yield ()
-        finally:
-            self.db.execute_wrappers.remove(self.guard)
+        earlier = private.count_callbacks(self.db)
+        with (
+            private.outermost_wrapper(self.db, self.guard),
+            nullcontext() if threading.current_thread() is self.thread else self.share_connections(),
+            _as_a_request(),
+        ):
+            yield ()
         # In a TestCase, captureOnCommitCallbacks() must get the handler's own callbacks.
-        if self.is_outermost and (callbacks := self.db.run_on_commit[earlier:]):
-            del self.db.run_on_commit[earlier:]
+        if self.is_outermost and (callbacks := private.take_callbacks(self.db, earlier)):
             self.db.on_commit(partial(self.run_callbacks, message, callbacks))
 
     def guard(self, execute: Callable[..., object], *arguments: object) -> object:
@@ -161,9 +166,9 @@ class _DjangoTransaction(Transaction):
             raise transaction.TransactionManagementError(ENDED)
         return execute(*arguments)
 
-    def run_callbacks(self, message: Message | None, callbacks: Sequence[Any]) -> None:
+    def run_callbacks(self, message: Message | None, callbacks: Sequence[tuple[Callable[[], object], bool]]) -> None:
         """Runs one handler's callbacks. Django would raise their error, and drop the other callbacks of a batch."""
-        for _, callback, is_robust in callbacks:
+        for callback, is_robust in callbacks:
             try:
                 self.db.on_commit(callback, is_robust)  # after the commit, this runs it at once
             except Exception as error:
@@ -256,7 +261,7 @@ def _warn_once(text: str) -> None:
 
 
 def _in_test_case() -> bool:
-    return any(getattr(it, "_from_testcase", False) for it in connections[DEFAULT_DB_ALIAS].atomic_blocks)
+    return private.is_in_test_case(connections[DEFAULT_DB_ALIAS])
 
 
 @contextmanager
@@ -288,12 +293,8 @@ def _outside_atomic(is_test_pool: bool) -> AbstractContextManager[object]:
     """Returns a block in which put() can commit by itself, even if the caller is in an atomic block."""
     if is_test_pool:
         return nullcontext()
-    if _in_test_case():
-        # In a TestCase, a second connection would really commit, and would wait for the test's locks. Instead, open a block
-        # that looks like the TestCase's own, because our atomic(durable=True) may be nested only in such a block.
-        block: Any = transaction.atomic()
-        block._from_testcase = True
-        return cast(AbstractContextManager[object], block)
+    if _in_test_case():  # a second connection would really commit, and would wait for the test's locks
+        return private.atomic_of_test_case()
     return _second_connection() if connections[DEFAULT_DB_ALIAS].in_atomic_block else nullcontext()
 
 

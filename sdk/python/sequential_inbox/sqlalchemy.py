@@ -13,12 +13,14 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from ._consumer import Async, Blocking
 from ._inbox.deadline import Deadline
-from ._inbox.drivers.asyncpg import check_asyncpg
+from ._inbox.drivers import check_driver
 from ._inbox.isolation import Isolation
 from ._inbox.message import Message
 from ._inbox.transaction import Database, Transaction
 from ._inbox.values import wrong_type
-from ._processing.sessions import NewSession, begin, check_private_members, limit_logins, to_statement
+from ._libraries import sqlalchemy as private
+from ._processing.policy import Policy
+from ._processing.sessions import NewSession, begin, limit_logins, to_statement
 
 __all__ = ["AsyncConsumer", "Consumer"]
 
@@ -38,11 +40,12 @@ class Consumer[Source: Engine | sessionmaker[Any] = Engine](
     def __post_init__(self) -> None:
         super().__post_init__()
         engine, _ = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
-        check_private_members(engine.driver)
+        private.check(engine.driver)
+        check_driver(engine.driver)
         limit_logins(engine)
 
-    def _database(self) -> Database:
-        return _Engine(self)
+    def _database(self, policy: Policy[Any]) -> Database:
+        return _Engine(self.engine, policy)
 
 
 @dataclass
@@ -54,29 +57,29 @@ class AsyncConsumer[Source: AsyncEngine | async_sessionmaker[Any] = AsyncEngine]
     def __post_init__(self) -> None:
         super().__post_init__()
         engine, _ = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
-        check_private_members(engine.driver)
-        if engine.driver == "asyncpg":
-            check_asyncpg()
+        private.check(engine.driver)
+        check_driver(engine.driver)
 
-    def _database(self) -> Database:
-        return _AsyncEngine(self)
+    def _database(self, policy: Policy[Any]) -> Database:
+        return _AsyncEngine(self.engine, policy)
 
 
 @dataclass
 class _Engine(Database):
-    consumer: Consumer[Any]
+    engine: Engine | sessionmaker[Any]
+    policy: Policy[Any]
 
     def pool_key(self) -> object:
-        return _engine_and_sessions(self.consumer.engine, Engine, sessionmaker, Session)[0].pool
+        return _engine_and_sessions(self.engine, Engine, sessionmaker, Session)[0].pool
 
     def pool_size(self) -> float:
         return _size_of(self.pool_key())
 
     @asynccontextmanager
     async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        engine, new_session = _engine_and_sessions(self.consumer.engine, Engine, sessionmaker, Session)
+        engine, new_session = _engine_and_sessions(self.engine, Engine, sessionmaker, Session)
         with engine.connect() as connection:
-            async with begin(new_session, connection, deadline, isolation, self.consumer) as transaction:
+            async with begin(new_session, connection, deadline, isolation, self.policy) as transaction:
                 yield transaction
 
     async def execute_within(self, within: object, sql: str, values: Mapping[str, object]) -> None:
@@ -87,20 +90,21 @@ class _Engine(Database):
 
 @dataclass
 class _AsyncEngine(Database):
-    consumer: AsyncConsumer[Any]
+    engine: AsyncEngine | async_sessionmaker[Any]
+    policy: Policy[Any]
 
     def pool_key(self) -> object:
-        return _engine_and_sessions(self.consumer.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].pool
+        return _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)[0].pool
 
     def pool_size(self) -> float:
         return _size_of(self.pool_key())
 
     @asynccontextmanager
     async def begin(self, deadline: Deadline, isolation: Isolation | None) -> AsyncIterator[Transaction]:
-        engine, new_session = _engine_and_sessions(self.consumer.engine, AsyncEngine, async_sessionmaker, AsyncSession)
+        engine, new_session = _engine_and_sessions(self.engine, AsyncEngine, async_sessionmaker, AsyncSession)
         async with (
             engine.connect() as it,
-            begin(new_session, it.sync_connection, deadline, isolation, self.consumer) as transaction,
+            begin(new_session, it.sync_connection, deadline, isolation, self.policy) as transaction,
         ):
             yield transaction
 
@@ -135,7 +139,7 @@ def _size_of(pool: object) -> float:
     An unknown kind of pool counts as one connection: a StaticPool, for example, would give the same one to all threads.
     """
     if isinstance(pool, QueuePool):
-        return math.inf if pool._max_overflow < 0 else pool.size() + pool._max_overflow
+        return math.inf if (overflow := private.max_overflow(pool)) < 0 else pool.size() + overflow
     return math.inf if isinstance(pool, NullPool) else 1
 
 

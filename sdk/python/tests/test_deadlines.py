@@ -79,7 +79,8 @@ def test_a_commit_that_waits_in_vain_for_the_trial_uses_no_attempt(name: str) ->
         return await Inbox.postpone(consumer._parts.inbox, *arguments)
 
     with started(name) as stack, patch("sequential_inbox._inbox.patience.TRIAL_WAIT_SECONDS", 0):
-        consumer, commits = stack.consumer("plain", handle), commits_of(stack.consumer("other", handle)._database().pool_key())
+        consumer = stack.consumer("plain", handle)
+        commits = commits_of(stack.consumer("other", handle)._parts.database.pool_key())
         with patch.object(consumer._parts.inbox, "postpone", postpone):
             assert (stack.run(consumer.process(Message("m"))), ledger()) == ("postponed", [])
 
@@ -89,7 +90,7 @@ def test_a_callback_after_the_trial_can_call_the_inbox() -> None:
         transaction.on_commit(lambda: consumer.put(Message("next")))
 
     with started("django") as stack:
-        commits = commits_of((consumer := stack.consumer("plain", handle))._database().pool_key())
+        commits = commits_of((consumer := stack.consumer("plain", handle))._parts.database.pool_key())
         commits.misses = 1
         assert (consumer.process(Message("m")), stored(), commits.misses) == ("processed", ["next"], 0)
 

@@ -1,15 +1,20 @@
-"""Each part of the package imports only those before it, and psycopg 3 only when it is needed."""
+"""Each part imports only those before it, and psycopg 3 only when it is needed. Private members stay with their owners."""
 
 import ast
+import re
 import subprocess
 import sys
 from importlib.util import resolve_name
 from pathlib import Path
 
 import sequential_inbox
+from pytest import MonkeyPatch, mark, raises
+from sequential_inbox._libraries import asyncpg, django, psycopg, sqlalchemy
+
+from stacks import started
 
 ORDER = [
-    "_styles", "_inbox", "_processing", "_workers", "_scheduler", "_consumer", "_psycopg", "django", "sqlalchemy",
+    "_libraries", "_styles", "_inbox", "_processing", "_workers", "_scheduler", "_consumer", "_psycopg", "django", "sqlalchemy",
     "_kafka", "kafka", "cloudevents", "__init__",
 ]
 
@@ -33,6 +38,33 @@ def test_no_import_runs_against_the_layout() -> None:
         imports |= {(path.parts[1], it) for it in imported_parts(file, ".".join(path.parts[:-1]))}
     assert ("_kafka", "_scheduler") in imports
     assert {(part, used) for part, used in imports if ORDER.index(used) > ORDER.index(part)} == set()
+
+
+def test_only_the_files_for_the_libraries_use_private_members_of_others() -> None:
+    root, found = Path(sequential_inbox.__file__).parent, set()
+    for file in set(root.rglob("*.py")) - set(root.glob("_libraries/*.py")):
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.Attribute) and re.match("_[a-z]", node.attr) and ast.unparse(node.value) != "self":
+                found.add(f"{file.name} {node.attr}")
+    assert found == {"_consumer.py _assemble", "_consumer.py _parts", "bulk.py _about", "signals.py _exit"}
+
+
+@mark.parametrize(("name", "member"), [
+    ("pool", "psycopg.Connection._try_cancel"),
+    ("async_pool", "psycopg._connection_base.BaseConnection._start_query"),
+    ("psycopg", "psycopg.Connection.wait"),
+    ("psycopg2", "sqlalchemy.engine.Connection._commit_impl"),
+    ("asyncpg", "asyncpg.connect_utils._cancel"),
+    ("django", "psycopg.Connection._try_cancel"),
+    ("django", "django.db.transaction.Atomic.__init__"),
+])
+def test_a_library_without_a_private_member_is_refused(name: str, member: str, monkeypatch: MonkeyPatch) -> None:
+    for it in asyncpg, django, psycopg, sqlalchemy:
+        it.check.cache_clear()
+    with started(name) as stack, monkeypatch.context() as patch:
+        patch.delattr(member)
+        with raises(RuntimeError, match=f"(?i){member.partition('.')[0]} [0-9.]+ lacks .*, or a newer sequential-inbox"):
+            stack.consumer("plain", stack.book)
 
 
 def test_only_three_names_need_psycopg() -> None:

@@ -285,7 +285,7 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
                 await stack.execute(it, "SELECT 1")
             async with stack.transaction() as third:
                 await stack.execute(third, "SELECT 1")
-                setattr(consumer._database().pool_key(), "timeout" if "pool" in name else "_timeout", 0.1)
+                setattr(consumer._parts.database.pool_key(), "timeout" if "pool" in name else "_timeout", 0.1)
                 with raises(Exception, match="after 0.10 sec|timeout 0.10"):
                     await settled(consumer.process_batch(messages("abcdefgh")))
             begin.reset_mock()
@@ -297,7 +297,7 @@ def test_a_timeout_of_the_pool_touches_no_message(name: str, way: str) -> None:
         with (
             patch("sequential_inbox._scheduler.concurrency.BULK_MESSAGES_PER_TASK", 4),
             patch("sequential_inbox._inbox.calls.BATCH_LIMITS", "'0'"),  # a busy machine would meet them
-            patch.object(database := consumer._parts.inbox.transactions.database, "begin", wraps=database.begin) as begin,
+            patch.object(database := consumer._parts.database, "begin", wraps=database.begin) as begin,
         ):
             assert stack.run(run()) == ["processed"] * 8
     assert begin.call_count == 1 + 8 // consumer.batch_size

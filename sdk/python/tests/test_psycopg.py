@@ -1,13 +1,16 @@
 """Consumer, and with it the rules that all consumers share."""
 
+import gc
 import subprocess
 import sys
 import threading
+from copy import copy
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 from unittest.mock import patch
 from uuid import UUID
+from weakref import ref
 
 from psycopg import ClientCursor, Connection, InterfaceError, OperationalError, Rollback, sql
 from psycopg.rows import dict_row
@@ -263,3 +266,21 @@ def test_one_dead_connection_replaces_the_others_of_its_pool() -> None:
         with raises(OperationalError):
             consumer.poll(1)
         assert consumer.poll(1) == []
+
+
+def test_a_change_of_a_copy_leaves_the_original_as_it_is() -> None:
+    changed = copy(original := Consumer(pool, "plain", book))
+    with ConnectionPool(min_size=1, kwargs={"application_name": "new"}) as changed.pool:
+        changed.handle = lambda db, _: book(db, Message(db.info.parameter_status("application_name")))
+        assert [changed.process(Message("a")), original.process(Message("b"))] == ["processed"] * 2
+    assert ledger() == ["new", "b"]
+
+
+def test_a_consumer_that_is_dropped_frees_its_pool_at_once() -> None:
+    """If the pool ended only with the interpreter, it could not join its threads, and would print an error."""
+    gc.disable()
+    try:
+        own = ref(Consumer(ConnectionPool(open=False), "plain", book).pool)
+        assert own() is None
+    finally:
+        gc.enable()

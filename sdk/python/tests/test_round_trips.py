@@ -10,7 +10,7 @@ from sequential_inbox import Message, install
 from conftest import INBOX_SQL
 from relay import Relay, relayed
 from stacks import NAMES, started
-from support import NEVER, execute, last_error, ledger, messages
+from support import execute, last_error, ledger, messages
 
 
 @fixture
@@ -32,21 +32,6 @@ def test_process_needs_five_statements_and_round_trips(relay: Relay, name: str) 
         relay.trips = relay.statements = 0
         assert stack.run(consumer.process(Message("counted"))) == "processed"
         assert (relay.trips, relay.statements) == (5, 5)
-
-
-def test_our_threads_need_no_more(relay: Relay) -> None:
-    """They send some statements in a way of their own. One context keeps the messages in one thread."""
-
-    async def handle(db: object, message: Message) -> None:
-        await stack.book(db, Message("same"))
-        if message.context == "busy":
-            counts.append((relay.trips, relay.statements))
-
-    counts: list[tuple[int, int]] = []
-    with started("pool", size=3, kwargs={"prepare_threshold": None}) as stack:
-        consumer = stack.consumer("billing", handle, concurrency=2, timeout=NEVER)
-        consumer.process_batch([Message("other", "other")] + [Message(str(it), "busy") for it in range(30)])
-    assert [now - before for before, now in zip(*counts[-2:], strict=True)] == [5, 5]
 
 
 @mark.parametrize("name", NAMES)

@@ -8,8 +8,7 @@ from unittest.mock import AsyncMock
 from pytest import FixtureRequest, LogCaptureFixture, MonkeyPatch, fixture, mark, raises
 from sequential_inbox import Message, Permanent
 from sequential_inbox import sqlalchemy as inbox
-from sequential_inbox._processing.sessions import check_private_members
-from sqlalchemy import __version__, create_engine, event, table, text
+from sqlalchemy import create_engine, event, table, text
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
@@ -110,14 +109,6 @@ def test_a_sessionmaker_that_could_write_outside_the_transaction_is_refused() ->
         with raises((TypeError, ValueError), match=advice):
             inbox.Consumer(maker, "plain", print)
     assert inbox.Consumer(sessionmaker(engine, binds={ledger_table: engine}), "plain", print).engine.kw["bind"] is engine
-
-
-@mark.parametrize("member", ["engine.Connection._commit_impl", "orm.SessionTransaction._prepare_impl"])
-def test_a_version_without_a_private_member_is_refused(member: str, monkeypatch: MonkeyPatch) -> None:
-    check_private_members.cache_clear()
-    monkeypatch.delattr(f"sqlalchemy.{member}")
-    with raises(RuntimeError, match=f"SQLAlchemy {__version__} lacks {member.partition('.')[2]}.* use SQLAlchemy 2.1"):
-        inbox.Consumer(create_engine("postgresql+psycopg2://"), "plain", print)
 
 
 def test_an_old_asyncpg_is_refused(monkeypatch: MonkeyPatch) -> None:

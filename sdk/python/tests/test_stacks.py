@@ -17,6 +17,7 @@ from weakref import WeakSet
 import psycopg2
 from pytest import FixtureRequest, LogCaptureFixture, fixture, mark, raises
 from sequential_inbox import Message, Permanent, Postpone
+from sequential_inbox._inbox.errors import lacks_sequence, note_record
 from sequential_inbox._inbox.transaction import query_in_time
 
 from stacks import NAMES, Stack, settled, started
@@ -299,3 +300,17 @@ def test_the_variables_of_an_abandoned_handler_are_freed(stack: Stack, variables
     assert stack.run(stack.consumer("plain", handle, timeout=TIMEOUT).process(Message("m"))) == "retry"
     release.set()
     until(is_freed)
+
+
+def test_a_missing_sequence_is_told_from_an_error_with_its_words(stack: Stack) -> None:
+    async def imitate() -> None:
+        async with stack.transaction() as db:
+            await stack.execute(db, "DO $$BEGIN RAISE undefined_object USING MESSAGE = 'it is not declared'; END$$")
+
+    message = Message("m", "context", headers={"kafka_record": "orders-0@0"})
+    with raises(Exception, match="is not declared") as ours:
+        stack.run(stack.consumer("plain", stack.book).process(message))
+    with raises(Exception, match="is not declared") as other:
+        stack.run(imitate())
+    note_record(other.value, message.headers)
+    assert (lacks_sequence(ours.value), lacks_sequence(other.value)) == (True, False)

@@ -47,7 +47,6 @@ def use(name: str) -> None:
         if name != "django":
             with raises(Exception, match="ended|closed"):
                 stack.run(stack.book(kept[0], Message("late")))
-        # Our own threads send BEGIN and COMMIT in another way.
         worker = stack.consumer(f"{name} worker", stop_work)
         stack.run(worker.put(Message("for a worker")))
         stack.run(worker.work(1, stop))

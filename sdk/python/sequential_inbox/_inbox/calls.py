@@ -87,7 +87,7 @@ class Inbox:
         triggers.
         """
         setting = lock_timeout and f"set_config('lock_timeout', '{lock_timeout}', true), "
-        await query_in_time(transaction, f"SELECT {setting}{function_call(self.settings.schema, 'inbox_done')}", None)
+        await query_in_time(transaction, f"SELECT {setting}{function_call(self.settings.schema, 'inbox_done')}", {})
 
     async def put_within(self, within: object, arguments: Arguments) -> None:
         arguments = {"consumer": self.settings.name, **arguments}

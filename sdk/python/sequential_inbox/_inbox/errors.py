@@ -11,6 +11,7 @@ from .values import readable
 READ_ONLY = "25006"
 UNDEFINED_FUNCTION = "42883"
 UNDECLARED = "42704"
+DECLARED = "inbox_declared"  # the constraint that the inbox names in that error
 DISK_FULL = "53100"
 INSUFFICIENT_RESOURCES = "53"  # the class of a full disk, and of a lack of memory or connections
 LOST = "08", "57P", "53300", "25P03"  # prefixes of the SQLSTATEs of a lost or refused connection
@@ -110,8 +111,13 @@ def lacks_sequence(error: BaseException) -> bool:
 
     The SQLSTATE alone does not show that: a hook of the application gets it too, for example for a missing type.
     """
-    is_ours = sqlstate(error) == UNDECLARED and any("is not declared" in str(it) for it in causes(error))
+    is_ours = sqlstate(error) == UNDECLARED and DECLARED in map(constraint_name, causes(error))
     return is_ours and bool(noted_record(error))
+
+
+def constraint_name(error: BaseException) -> object:
+    """psycopg and psycopg2 have the fields of an error in `diag`, and asyncpg in the error itself."""
+    return getattr(getattr(error, "diag", error), "constraint_name", None)
 
 
 def is_conflict(error: BaseException) -> bool:

@@ -41,10 +41,6 @@ class Transaction(ABC):
     async def query(self, sql: str, values: Arguments) -> Sequence[Sequence[Any]]:
         """Runs a statement with placeholders of the form %(name)s, and returns its rows."""
 
-    async def execute(self, sql: str) -> None:
-        """Does query() for a statement that has no placeholders, and whose result does not matter."""
-        await self.query(sql, {})
-
     @abstractmethod
     def lend(self, message: Message | None, in_batch: bool) -> AbstractAsyncContextManager[tuple[object, ...]]:
         """Returns the handler's arguments before the message. With a timeout, the block runs in another thread or task.
@@ -181,19 +177,12 @@ class Transactions:
 
 
 async def query_in_time(
-    transaction: Transaction, sql: str, values: Arguments | None, patience: Patience | None = None
+    transaction: Transaction, sql: str, values: Arguments, patience: Patience | None = None
 ) -> Sequence[Sequence[Any]]:
-    """Runs one of our statements under a deadline: 10 seconds, or the longer time that `patience` allows.
-
-    If `values` is None, it returns no rows.
-    """
-    rows: Sequence[Sequence[Any]] = ()
+    """Runs one of our statements under a deadline: 10 seconds, or the longer time that `patience` allows."""
     transaction.deadline.expect_answer(patience, transaction.driver)
     try:
-        if values is None:
-            await transaction.execute(sql)
-        else:
-            rows = await transaction.query(sql, values)
+        rows = await transaction.query(sql, values)
     except Exception as error:
         if has_outdated_library(error):  # only a new session loads the upgraded library
             await transaction.abort()

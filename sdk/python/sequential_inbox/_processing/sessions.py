@@ -1,15 +1,12 @@
 """The transaction for SQLAlchemy. It works with the synchronous objects, which are also behind those for asyncio."""
 
-import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from copy import copy
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cache, lru_cache, partial
-from pkgutil import resolve_name
 from typing import Any
 
-from sqlalchemy import Connection, Dialect, Engine, ExceptionContext, StaticPool, TextClause, __version__, event, text
+from sqlalchemy import Connection, Dialect, Engine, ExceptionContext, StaticPool, TextClause, event, text
 from sqlalchemy.exc import ResourceClosedError
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, SessionTransaction
@@ -22,43 +19,17 @@ from .._inbox.errors import NoTest, StricterIsolation, add_reason, log_callback
 from .._inbox.isolation import ISOLATIONS, Isolation, is_stricter
 from .._inbox.message import Message
 from .._inbox.transaction import ENDED, REVOKED, Transaction, rollback_after_failed_commit
+from .._libraries import sqlalchemy as private
 from .policy import Policy
 
 type NewSession = Callable[..., Session | AsyncSession]
 
-PRIVATE_MEMBERS = {
-    "engine:Connection": ["_commit_impl", "_nested_transaction", "_rollback_impl", "_transaction"],
-    "orm:SessionTransaction": ["_prepare_impl"],
-    "pool:QueuePool": ["_max_overflow"],
-    "pool.base:_ConnectionFairy": ["_connection_record"],
-    "pool.base:_ConnectionRecord": ["finalize_callback"],
-    "dialects.postgresql.asyncpg:AsyncAdapt_asyncpg_connection": ["_start_transaction", "_transaction"],
-}
 NO_TEST = (
     "test_pool is set, but no test has begun a transaction: this one has ended when the pool got its connection back. "
     "Outside tests, remove that option. A test must lend its connection, or set pool_reset_on_return=None"
 )
 
 log = logging.getLogger("sequential_inbox")
-
-
-@cache
-def check_private_members(driver: str) -> None:
-    """Raises if SQLAlchemy lacks one of the private members that we use.
-
-    If it renamed one that we replace, nothing else would fail, but a handler's session could commit half of a batch.
-    """
-    for owner, names in PRIVATE_MEMBERS.items():
-        members: list[str] = []
-        with suppress(ImportError, AttributeError):
-            found = resolve_name(f"sqlalchemy.{owner}")
-            # The names in __init__ include the attributes of an instance.
-            members = [*dir(found), *inspect.unwrap(found.__init__).__code__.co_names]
-        if (missing := [it for it in names if it not in members]) and ("asyncpg" not in owner or driver == "asyncpg"):
-            raise RuntimeError(
-                f"SQLAlchemy {__version__} lacks {owner.partition(':')[2]}.{missing[0]}, which the consumer needs: "
-                "use SQLAlchemy 2.1, or a newer sequential-inbox"
-            )
 
 
 @lru_cache(maxsize=1024)
@@ -173,7 +144,7 @@ async def begin(
         await transaction.begin_now(isolation, is_required=isolation == policy.isolation)
         transaction.loan = await stack.enter_async_context(open_session(new_session, connection))
         yield transaction
-        vars(connection)["_commit_impl"] = transaction.commit
+        private.replace_commit(connection, transaction.commit)
 
 
 class SqlalchemyTransaction(Transaction):
@@ -230,34 +201,27 @@ class SqlalchemyTransaction(Transaction):
         name, off = ("isolation_level", None) if self.is_asyncpg else ("autocommit", False)
         own = getattr(db, name)
         setattr(db, name, off)
-        self.pooled._connection_record.finalize_callback.append(lambda it: setattr(it, name, own))
+        private.at_checkin(self.pooled, lambda it: setattr(it, name, own))
 
     def commit(self) -> None:
         self.send_commit()
         self.confirm_end()
         self.deadline.lift()  # the handler's after_commit hooks may take long
         if self.loan.message is None:
-            self.isolate_hooks(self.loan.root.session.dispatch)
+            private.wrap_after_commit_hooks(self.loan.root.session, self.run_hook)
 
     def send_commit(self) -> None:
-        Connection._commit_impl(self.connection)
+        private.send_commit(self.connection)
 
-    def isolate_hooks(self, dispatch: Any) -> None:
-        """Makes all after_commit hooks run, even if one fails.
+    def run_hook(self, hook: Callable[[], object]) -> None:
+        """Lets all after_commit hooks run, even if one fails.
 
         SQLAlchemy stops at the first failure, but with a bulk handler, the later hooks may belong to other messages.
         """
-
-        def run_each(session: Session) -> None:
-            dispatch.after_commit = hooks
-            for hook in list(hooks):
-                try:
-                    hook(session)
-                except Exception as error:
-                    log_callback(self.deadline.consumer, None, error)
-
-        if hooks := dispatch.after_commit:
-            dispatch.after_commit = run_each
+        try:
+            hook()
+        except Exception as error:
+            log_callback(self.deadline.consumer, None, error)
 
     async def query(self, sql: str, values: Mapping[str, object]) -> Sequence[Sequence[Any]]:
         return await self.run(lambda: Connection.execute(self.connection, to_statement(sql, *values), values).all())
@@ -281,11 +245,7 @@ class SqlalchemyTransaction(Transaction):
             raise RuntimeError("the handler has returned while one of its statements was running")
 
     async def flush(self, loan: Loan) -> None:
-        """Does the first half of commit(): it runs the before_commit hooks and flushes, and commit() repeats neither.
-
-        The public prepare() is only for two-phase commits.
-        """
-        await self.run(loan.root._prepare_impl)
+        await self.run(partial(private.prepare_commit, loan.root))
 
     async def add_to_batch(self) -> Loan:
         """Opens a session for the next handler of a batch.
@@ -297,8 +257,7 @@ class SqlalchemyTransaction(Transaction):
             # Flush the transaction's own session now. It also runs the hooks that are registered for all sessions, and none
             # may run after inbox_done().
             await self.flush(self.loan)
-        connection, stack = copy(self.connection), AsyncExitStack()
-        connection._transaction = None
+        connection, stack = private.copy_without_transaction(self.connection), AsyncExitStack()
         loan = await stack.enter_async_context(open_session(self.new_session, connection))
         self.batch.append((loan, stack))
         return loan
@@ -306,7 +265,7 @@ class SqlalchemyTransaction(Transaction):
     def revoke(self, loan: Loan) -> None:
         loan.is_revoked = True
         if self.batch:  # from now on, the end of that session only runs its hooks
-            disarm(loan.connection)
+            private.disarm(loan.connection)
 
     async def end(self, kind: Any, error: BaseException | None, traceback: Any) -> bool:
         """Commits or rolls back each session of a batch, as the transaction has ended, so that its hooks run.
@@ -344,7 +303,7 @@ class Savepoint(SqlalchemyTransaction):
     outlives_checkin: bool | None = None
 
     async def begin_now(self, isolation: Isolation | None, is_required: bool) -> None:
-        self.pooled._connection_record.finalize_callback.append(self.on_checkin)
+        private.at_checkin(self.pooled, self.on_checkin)
         await self.run(partial(self.send, "SAVEPOINT sequential_inbox"))
         self.has_begun = True
 
@@ -357,7 +316,6 @@ class Savepoint(SqlalchemyTransaction):
             await self.run(self.send_commit)
 
     def on_checkin(self, _: object) -> None:
-        """Runs after the pool's reset, and before another thread can get the connection."""
         self.outlives_checkin = self.driver.in_transaction()
 
     def check_after_release(self) -> None:
@@ -382,12 +340,6 @@ def stand_in(connection: Connection) -> Connection:
 
     The test's own Connection stays as it is.
     """
-    connection = copy(connection)
-    connection._transaction = connection._nested_transaction = None
-    disarm(connection)
+    connection = private.copy_without_transaction(connection)
+    private.disarm(connection)
     return connection
-
-
-def disarm(connection: Connection) -> None:
-    """Makes the Connection send no COMMIT and no ROLLBACK."""
-    vars(connection).update(_commit_impl=lambda: None, _rollback_impl=lambda: None)

@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Literal
 
 from .._inbox.message import Message, Outcome
-from .._inbox.versions import is_before
+from .._libraries.versions import is_before
 
 log = logging.getLogger("sequential_inbox")
 

@@ -22,7 +22,8 @@ class Scheduler:
         self.processor, self.policy = processor, processor.policy
         self.works: set[Workers] = set()
         most, lists = self.policy.batch_size, processor.list_length if is_bulk(self.policy) else None
-        self.backpressure = Backpressure(processor.style, most, lambda: any(it.is_busy() for it in self.works.copy()))
+        works = self.works  # the function below must not keep the scheduler alive
+        self.backpressure = Backpressure(processor.style, most, lambda: any(it.is_busy() for it in works.copy()))
         self.reader_size = lists or BatchSize(SMALLEST, most)
         # The workers start without batches, until they have seen ten fast handlers.
         self.workers_size = lists or BatchSize(SMALLEST - 0.1, most)

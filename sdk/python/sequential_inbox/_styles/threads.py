@@ -23,11 +23,6 @@ def has_greenlets() -> bool:
     return not inspect.isbuiltin(_thread.get_ident)
 
 
-def may_block() -> bool:
-    """Returns whether this is one of our threads, where a wait outside Python holds up neither Ctrl-C nor a greenlet."""
-    return threading.current_thread().name == THREAD_NAME and not has_greenlets()
-
-
 def finish[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Declines each errand."""
     try:

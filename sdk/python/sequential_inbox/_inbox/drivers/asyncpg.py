@@ -5,11 +5,12 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
-from types import SimpleNamespace
 from typing import Any
 
+from ..._libraries import asyncpg as private
+from ..._libraries.sqlalchemy import asyncpg_transaction, begin_asyncpg, replace_asyncpg_commit
+from ..._libraries.versions import is_before
 from ..isolation import Isolation
-from ..versions import is_before
 from .base import CANCEL_SECONDS, shut_down
 
 
@@ -17,6 +18,7 @@ def check_asyncpg() -> None:
     """Refuses a version whose close() can leave the socket open if it is cancelled. The session would keep its locks."""
     if is_before(version := import_module("asyncpg").__version__, 0, 32):
         raise RuntimeError(f"asyncpg {version} is too old for sequential-inbox: install 0.32 or later")
+    private.check()
 
 
 class Asyncpg:
@@ -29,7 +31,7 @@ class Asyncpg:
         own = self.adapter.isolation_level
         self.adapter.isolation_level = isolation.replace(" ", "_") if isolation else own
         try:
-            await self.adapter._start_transaction()
+            await begin_asyncpg(self.adapter)
         except Exception:
             if not self.db.is_closed():  # asyncpg would make savepoints of all later transactions, which commit nothing
                 raise
@@ -37,7 +39,8 @@ class Asyncpg:
             self.adapter.isolation_level = own
 
     def can_commit(self) -> bool:
-        return self.db._top_xact is not None and self.db._top_xact is self.adapter._transaction
+        outermost = private.outermost_transaction(self.db)
+        return outermost is not None and outermost is asyncpg_transaction(self.adapter)
 
     async def send_rollback(self) -> None:
         await self.db.execute("ROLLBACK")
@@ -52,28 +55,24 @@ class Asyncpg:
 
         async def cancel() -> None:
             with suppress(Exception):
-                send, loop = import_module("asyncpg.connect_utils")._cancel, asyncio.get_running_loop()
-                keys = {"backend_pid": protocol.backend_pid, "backend_secret": protocol.backend_secret}
-                await asyncio.wait_for(send(loop=loop, addr=self.db._addr, params=self.db._params, **keys), CANCEL_SECONDS)
+                await asyncio.wait_for(send(), CANCEL_SECONDS)
 
-        protocol = self.db._protocol  # the connection forgets it when it is closed
-        shut_down(self.db._transport.get_extra_info("socket").fileno())
+        send = private.cancel_request(self.db)
+        shut_down(private.socket_of(self.db))
         if cancels:
             threading.Thread(target=asyncio.run, args=[cancel()], daemon=True).start()
 
     def forbid_cancel(self) -> Callable[[], None]:
         async def commit() -> None:
-            own, self.db._config = self.db._config, self.db._config._replace(command_timeout=None)  # our deadline replaces it
             try:
-                await transaction.commit()
+                with private.without_command_timeout(self.db):  # our deadline replaces it
+                    await transaction.commit()
             except asyncio.CancelledError:
                 self.db.terminate()  # this ends the task that is about to send the cancel
                 raise
-            finally:
-                self.db._config = own
 
-        transaction = self.adapter._transaction
-        self.adapter._transaction = SimpleNamespace(commit=commit, rollback=transaction.rollback)
+        transaction = asyncpg_transaction(self.adapter)
+        replace_asyncpg_commit(self.adapter, commit)
         return lambda: None
 
     async def disconnect(self) -> None:

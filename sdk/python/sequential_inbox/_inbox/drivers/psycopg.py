@@ -8,18 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from typing import Any, Self
 
-from psycopg import AsyncConnection, ClientCursor, Connection, Cursor, Error, OperationalError
-from psycopg.abc import PQGen
-from psycopg.errors import error_from_result
-from psycopg.pq import ConnStatus, ExecStatus, PollingStatus, TransactionStatus
-from psycopg.pq.abc import PGcancelConn, PGresult
+from psycopg import AsyncConnection, ClientCursor, Connection, Cursor, Error
+from psycopg.pq import PollingStatus, TransactionStatus
+from psycopg.pq.abc import PGcancelConn
 
+from ..._libraries import psycopg as private
 from ..isolation import Isolation
 from .base import CANCEL_SECONDS, shut_down
 
 LOCK_SECONDS = 1
 NO_TRANSACTION = TransactionStatus.IDLE, TransactionStatus.UNKNOWN
-READY = TransactionStatus.IDLE, TransactionStatus.INTRANS
 
 
 class Psycopg:
@@ -34,62 +32,17 @@ class Psycopg:
         psycopg's public isolation_level is of no use here, because we could not reset it before the callbacks that follow
         the commit.
         """
-        return self.beginning_with(f"BEGIN ISOLATION LEVEL {isolation}") if isolation else nullcontext()
-
-    @contextmanager
-    def beginning_with(self, statement: str) -> Iterator[None]:
-        own, self.db._begin_statement = self.db._begin_statement, statement.encode()
-        try:
-            yield
-        finally:
-            self.db._begin_statement = own
-
-    @contextmanager
-    def waiting_in_libpq(self) -> Iterator[None]:
-        """Makes psycopg run its commands within the block, such as BEGIN and COMMIT, with one blocking call of libpq.
-
-        Its own way gives up the GIL about eight times for each. With 16 busy threads, each time costs a switch to another
-        thread, and those switches take more time than the rest of the client. A cut still ends the wait.
-        """
-        db, usual = self.db, self.db._exec_command
-
-        def exec_command(command: Any, *arguments: Any, **options: Any) -> PQGen[PGresult | None]:
-            is_busy = db._pipeline or db.pgconn.transaction_status not in READY  # libpq would end a COPY in silence
-            if is_busy or arguments or options or not isinstance(command, bytes):
-                return (yield from usual(command, *arguments, **options))
-            result = db.pgconn.exec_(command)
-            if db.pgconn.status != ConnStatus.OK:
-                raise OperationalError(db.pgconn.error_message.decode(errors="replace"))
-            if result.status == ExecStatus.FATAL_ERROR:
-                raise error_from_result(result, db.info.encoding)
-            return result
-
-        setattr(db, "_exec_command", exec_command)  # noqa: B010
-        try:
-            yield
-        finally:
-            del db._exec_command
+        return private.beginning_with(self.db, f"BEGIN ISOLATION LEVEL {isolation}") if isolation else nullcontext()
 
     async def begin(self, isolation: Isolation | None) -> None:
         with suppress(Error), self.beginning_at(isolation):
-            await self.run(self.db._start_query())
+            await private.send_begin(self.db)
 
     def can_commit(self) -> bool:
-        return self.is_intact() and not self.db._num_transactions  # psycopg's count of open transaction() blocks
+        return self.is_intact() and not private.is_in_transaction_block(self.db)
 
     async def send_rollback(self) -> None:
-        await self.send(b"ROLLBACK")
-
-    async def send(self, command: bytes) -> None:
-        await self.run(self.db._exec_command(command))
-
-    async def run(self, operation: PQGen[object]) -> None:
-        if isinstance(self.db, Connection):
-            with self.db.lock:
-                self.db.wait(operation)
-        else:
-            async with self.db.lock:
-                await self.db.wait(operation)
+        await private.send_rollback(self.db)
 
     def in_transaction(self) -> bool:
         return self.db.pgconn.transaction_status not in NO_TRANSACTION
@@ -115,11 +68,11 @@ class Psycopg:
             raise interruptions[0]
 
         def allow_cancel() -> None:
-            del self.db.cancel_safe
+            restore()
             if interruptions:  # Django replaces it by an error of the closed connection
                 raise interruptions.pop()
 
-        setattr(self.db, "cancel_safe", close)  # noqa: B010
+        restore = private.replace_cancel(self.db, close)
         return allow_cancel
 
     async def disconnect(self) -> None:
