@@ -38,7 +38,11 @@ class WithAsyncPool:
 
 @dataclass
 class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool):
-    """Consumer(pool, name, handle, …). `handle` writes through the connection that it gets, and raises to roll back."""
+    """Consumer(pool, name, handle, …). `handle` writes through the connection that it gets, and raises to roll back.
+
+    If gevent patches the process after psycopg is imported, as with `gunicorn --preload`, set PSYCOPG_WAIT_FUNC=wait_poll.
+    Otherwise each statement blocks all greenlets.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -52,7 +56,11 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
 
 @dataclass
 class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[object]]], WithAsyncPool):
-    """AsyncConsumer(pool, name, handle, …) is a Consumer for asyncio."""
+    """AsyncConsumer(pool, name, handle, …) is a Consumer for asyncio.
+
+    A cancel scope of anyio, as in FastAPI, also interrupts the driver's request to cancel the running statement. That
+    statement then keeps its locks until it ends, so limit it with statement_timeout.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()

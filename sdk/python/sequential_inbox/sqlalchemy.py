@@ -35,7 +35,10 @@ class _WithEngine[Source]:
 class Consumer[Source: Engine | sessionmaker[Any] = Engine](
     Blocking[Callable[[Session, Message], object]], _WithEngine[Source]
 ):
-    """Consumer(engine, name, handle, …) works like sequential_inbox.Consumer. `engine` can also be a sessionmaker."""
+    """Consumer(engine, name, handle, …) works like sequential_inbox.Consumer. `engine` can also be a sessionmaker.
+
+    If the database is in SQL_ASCII, pass client_encoding="utf8" to an engine for psycopg or psycopg2.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -52,7 +55,11 @@ class Consumer[Source: Engine | sessionmaker[Any] = Engine](
 class AsyncConsumer[Source: AsyncEngine | async_sessionmaker[Any] = AsyncEngine](
     Async[Callable[[AsyncSession, Message], Awaitable[object]]], _WithEngine[Source]
 ):
-    """AsyncConsumer(engine, name, handle, …) is a Consumer for asyncio. `engine` can also be an async_sessionmaker."""
+    """AsyncConsumer(engine, name, handle, …) is a Consumer for asyncio. `engine` can also be an async_sessionmaker.
+
+    With asyncpg, the consumer's own deadline replaces command_timeout for COMMIT. asyncpg does not tell why the server has
+    ended an idle session, so look for that reason in the server's log, and not in last_error.
+    """
 
     def __post_init__(self) -> None:
         super().__post_init__()
