@@ -34,6 +34,31 @@ fn spring_reads_all_of_a_topic_that_was_created_again() {
     create_again_during_a_poll(world);
 }
 
+/// The starter's own tests have the other kinds of listener, and the count of starts.
+#[test]
+fn spring_stops_at_a_forgotten_record() {
+    let _servers = share_servers();
+    let world = &mut World::start(&CLUSTER, Example::Spring, 1);
+    world.send(60);
+    world.verify();
+    world.instances.remove(0).stop();
+    let end = world.topic.committed(0).unwrap();
+    world.execute(
+        "CREATE TEMP TABLE note AS TABLE inbox.inbox_offset_note;
+         UPDATE note SET first_noted_at = now() - interval '1 year', noted_at = now() - interval '1 year';
+         SELECT inbox.inbox_reset();
+         INSERT INTO inbox.inbox_offset_note TABLE note",
+    );
+    world.topic.reset_offset(0, 0);
+    world.start_instance();
+    world.wait_for_log(&format!("reset the group to the offset {end} "), 1);
+    world.wait("the listener to leave its group", |world| {
+        world.topic.group()?.1.is_empty().then_some(())
+    });
+    assert_eq!(world.topic.committed(0), Some(0));
+    assert_eq!(world.value::<i64>("SELECT count(*) FROM reservation"), 60);
+}
+
 fn follow(language: Language) {
     let _servers = share_servers();
     let world = &mut with_committed_offsets(language);

@@ -3,10 +3,8 @@ package sequentialinbox.internal.consumer;
 import java.util.Collections;
 import java.util.List;
 import java.util.Objects;
-import java.util.function.Supplier;
+import java.util.function.Function;
 import java.util.function.UnaryOperator;
-import org.springframework.boot.jdbc.DataSourceUnwrapper;
-import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.util.Assert;
 import sequentialinbox.Inbox.Handler;
 import sequentialinbox.Inbox.Message;
@@ -16,6 +14,7 @@ import sequentialinbox.internal.inbox.Advice;
 import sequentialinbox.internal.inbox.Calls;
 import sequentialinbox.internal.inbox.Delivery;
 import sequentialinbox.internal.inbox.Errors;
+import sequentialinbox.internal.inbox.OffsetCalls;
 import sequentialinbox.internal.inbox.Options;
 import sequentialinbox.internal.processing.BatchSize;
 import sequentialinbox.internal.processing.Batches;
@@ -29,20 +28,21 @@ public final class Intake {
     private final WorkersLifecycle lifecycle;
     private final Processor processor;
     private final BatchSize size;
+    private final boolean isRouting;
 
     private Intake(Shared shared, Calls calls, Handler handler) {
         this.shared = shared;
         lifecycle = shared.lifecycle();
         processor = new Processor(calls, handler, shared.running, shared.telemetry);
         size = BatchSize.forBroker(calls.options());
+        isRouting = shared.isRouting();
     }
 
     public static Intake of(Shared shared, String name, Policy policy, Handler handler) {
         Objects.requireNonNull(name, "name");
         Objects.requireNonNull(policy, "policy");
         Objects.requireNonNull(handler, "handler");
-        var routing = DataSourceUnwrapper.unwrap(shared.database().transactions().dataSource(), AbstractRoutingDataSource.class);
-        Assert.isTrue(routing == null || policy.timeout() == null, "with a timeout, a handler runs in another thread,"
+        Assert.isTrue(!shared.isRouting() || policy.timeout() == null, "with a timeout, a handler runs in another thread,"
             + " where a routing DataSource may choose another database: remove the timeout, or use an Inbox for each database");
         return new Intake(shared, new Calls(shared.database(), name, policy, Options.DEFAULT), handler);
     }
@@ -55,8 +55,7 @@ public final class Intake {
     }
 
     public Outcome process(Message message) {
-        var delivery = deliveryOf(message);
-        var outcome = inOwnTransaction(delivery, () -> processor.process(delivery, null));
+        var outcome = inOwnTransaction(List.of(deliveryOf(message)), it -> processor.process(it.getFirst(), null));
         tellWorkers(List.of(outcome));
         return outcome;
     }
@@ -64,17 +63,13 @@ public final class Intake {
     public List<Outcome> processBatch(List<Message> messages) {
         var deliveries = messages.stream().map(this::deliveryOf).toList();
         if (deliveries.isEmpty()) return List.of();
-        var outcomes = inOwnTransaction(deliveries.getFirst(), () -> new Batches(processor, size, null).processAll(deliveries));
+        var outcomes = inOwnTransaction(deliveries, it -> new Batches(processor, size, null).processAll(it));
         tellWorkers(outcomes);
         return outcomes;
     }
 
     public void put(Message message) {
-        var delivery = deliveryOf(message);
-        inOwnTransaction(delivery, () -> {
-            processor.put(delivery);
-            return null;
-        });
+        var _ = inOwnTransaction(List.of(deliveryOf(message)), it -> processor.put(it.getFirst()));
         wakeWorkers();
     }
 
@@ -83,8 +78,13 @@ public final class Intake {
         try {
             shared.caller.join(() -> {
                 shared.caller.checkTenant();
+                var admitted = admit(List.of(delivery), true);
                 processor.calls().putInTransaction(delivery);
-            }, this::wakeWorkers);
+                return () -> {
+                    admitted.whenFinished().run();
+                    wakeWorkers();
+                };
+            });
         } catch (RuntimeException error) {
             // No repeat can store an invalid message, so a listener's errorHandler may drop it.
             if (Errors.sqlstate(error).filter(it -> it.startsWith("22")).isPresent()) throw error;
@@ -111,14 +111,23 @@ public final class Intake {
         return Delivery.of(message, shared.telemetry.headersToStore(message));
     }
 
-    private <T> T inOwnTransaction(Delivery first, Supplier<T> call) {
+    private <T> T inOwnTransaction(List<Delivery> deliveries, Function<List<Delivery>, T> call) {
         return Unstored.track(() -> {
             shared.caller.checkNotBlocking();
-            return shared.listeners.withoutSkipping(first.message().id(), () -> {
+            return shared.listeners.withoutSkipping(deliveries.getFirst().message().id(), () -> {
                 shared.caller.checkTenant();
-                return call.get();
+                var admitted = admit(deliveries, false);
+                var result = call.apply(admitted.deliveries());
+                admitted.whenFinished().run();
+                return result;
             });
         });
+    }
+
+    private Source.Admitted admit(List<Delivery> deliveries, boolean joinsCaller) {
+        var name = processor.calls().consumer();
+        var mayStore = !isRouting && lifecycle.named(name).findAny().isPresent();
+        return shared.source.admit(new OffsetCalls(shared.database(), name, joinsCaller), deliveries, mayStore);
     }
 
     private void tellWorkers(List<Outcome> outcomes) {

@@ -20,7 +20,7 @@ public final class Listeners {
      */
     @SuppressWarnings("serial")
     public static final class Stop extends Error {
-        private Stop(String reason, Throwable cause) {
+        public Stop(String reason, Throwable cause) {
             super(reason, cause);
         }
 

@@ -2,6 +2,8 @@ package sequentialinbox.internal.consumer;
 
 import org.springframework.beans.factory.BeanFactory;
 import org.springframework.boot.SpringBootVersion;
+import org.springframework.boot.jdbc.DataSourceUnwrapper;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import sequentialinbox.internal.inbox.Database;
 import sequentialinbox.internal.inbox.HikariInternals;
 import sequentialinbox.internal.inbox.PgjdbcInternals;
@@ -20,15 +22,17 @@ public final class Shared {
     final Listeners listeners = new Listeners();
     final Telemetry telemetry = new Telemetry();
     final CallersTransaction caller;
+    final Source source;
     private final Database database;
     private final WorkersLifecycle lifecycle;
 
-    public Shared(Database database) {
+    public Shared(Database database, Source source) {
         BootVersion.check(SpringBootVersion.getVersion());
         PgjdbcInternals.check();
         HikariInternals.check();
         if (Commit.HAS_HIBERNATE) HibernateInternals.check();
         this.database = database;
+        this.source = source;
         caller = new CallersTransaction(database);
         lifecycle = new WorkersLifecycle(database);
         Threads.prepare();
@@ -45,6 +49,11 @@ public final class Shared {
 
     public WorkersLifecycle lifecycle() {
         return lifecycle;
+    }
+
+    /** Whether the caller's thread can choose the database, which need not be that of the workers. */
+    boolean isRouting() {
+        return DataSourceUnwrapper.unwrap(database.transactions().dataSource(), AbstractRoutingDataSource.class) != null;
     }
 
     public void start() {

@@ -64,7 +64,8 @@ public final class Unstored {
     public static boolean mustRepeat(Throwable error) {
         return Boolean.TRUE.equals(HAS_FAILED.get())
             || Errors.chain(error).stream()
-                .anyMatch(it -> THROWN.containsKey(it) || Errors.isOutage(it) || HikariInternals.isEvicted(it));
+                .anyMatch(it -> THROWN.containsKey(it) || it instanceof Listeners.Stop || Errors.isOutage(it)
+                    || HikariInternals.isEvicted(it));
     }
 
     /** Whether the inbox has refused a message with a context, because its consumer has no declared sequence. */

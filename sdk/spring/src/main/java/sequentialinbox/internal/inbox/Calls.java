@@ -50,7 +50,7 @@ public record Calls(Database database, String consumer, Policy policy, Options o
     private static final RowMapper<String> TEXT = (row, _) -> row.getString(1);
     private static final String PLACE = "concat_ws(' ', current_database(), inet_server_addr(), inet_server_port())";
     /** A poll does not wait for the synchronous standby, because a failover may lose a lease without harm (W18). */
-    private static final String LOCAL_COMMIT = "SET LOCAL synchronous_commit = local; ";
+    static final String LOCAL_COMMIT = "SET LOCAL synchronous_commit = local; ";
     /**
      * Ends a batch's transaction after 2 idle seconds, unless the session has a shorter limit. That frees a handler
      * which waits, on a second connection, for a lock that its own batch holds (W36).
@@ -165,8 +165,9 @@ public record Calls(Database database, String consumer, Policy policy, Options o
         session.expectCommit(policy.lease());
     }
 
-    public void put(Delivery delivery, boolean mayWait) {
-        run(call("inbox_put", delivery, ""), "", mayWait);
+    /** Returns whether the message is new. */
+    public boolean put(Delivery delivery, boolean mayWait) {
+        return run(call("inbox_put", delivery, ""), "", mayWait, (row, _) -> row.getBoolean(1));
     }
 
     public void putInTransaction(Delivery delivery) {
@@ -177,12 +178,12 @@ public record Calls(Database database, String consumer, Policy policy, Options o
     public String recordFailure(Delivery delivery, String error, String sqlstate, int maxAttempts) {
         var options = ", error => ?, sqlstate => ?, max_attempts => ?, backoff => ?::interval";
         var call = call("inbox_record_failure", delivery, options, error, sqlstate, maxAttempts, policy.backoff().toString());
-        return atReadCommitted(prelude -> run(call, prelude, true));
+        return atReadCommitted(prelude -> run(call, prelude, true, TEXT));
     }
 
     public String postpone(Delivery delivery, Duration delay) {
         var call = call("inbox_postpone", delivery, ", delay => ?::interval", delay.toString());
-        return atReadCommitted(prelude -> run(call, prelude, true));
+        return atReadCommitted(prelude -> run(call, prelude, true, TEXT));
     }
 
     /**
@@ -203,7 +204,7 @@ public record Calls(Database database, String consumer, Policy policy, Options o
      * application's DataSource begins each transaction with a query, the level can no longer be set, so the function is
      * called again without the SET.
      */
-    private static <T> T atReadCommitted(Function<String, T> transaction) {
+    static <T> T atReadCommitted(Function<String, T> transaction) {
         try {
             return transaction.apply("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; ");
         } catch (RuntimeException error) {
@@ -219,7 +220,7 @@ public record Calls(Database database, String consumer, Policy policy, Options o
             new Message(row.getString("id"), row.getString("context"), row.getBytes("payload"), row.getString("type"),
                 row.getObject("position", Long.class), row.getBytes("message_key"), row.getString("headers"),
                 row.getInt("attempts")),
-            true, row.getBoolean("alone"));
+            true, row.getBoolean("alone"), null);
         return database.transaction(session -> {
             session.allow(forPolls.start(policy.lease()));
             var due = query(sql, false, delivery, consumer, count, policy.lease().toString(), policy.maxAttempts(),
@@ -229,10 +230,10 @@ public record Calls(Database database, String consumer, Policy policy, Options o
         });
     }
 
-    private String run(Call call, String prelude, boolean mayWait) {
+    private <T> T run(Call call, String prelude, boolean mayWait, RowMapper<T> mapper) {
         return database.replicatedTransaction(session -> {
             if (mayWait) allowWaiting(session, prelude);
-            var result = query(prelude + call.sql, !mayWait, TEXT, call.values).getFirst();
+            var result = query(prelude + call.sql, !mayWait, mapper, call.values).getFirst();
             forCalls.onSuccess();
             session.expectCommit(policy.lease());
             return result;

@@ -10,8 +10,10 @@ import sequentialinbox.Inbox.Message;
  * @param isPolled whether it comes from inbox_poll. The inbox then has its content, so calls send only its identity
  * @param isAlone whether a process has crashed while it held this message, so that the message may be the cause. A
  *     process runs only one such message at a time
+ * @param whenStored null, unless this message from the broker may be crashing the process. It is then stored instead of
+ *     run, so that the inbox can count the crashes (K3), and this runs if the inbox has not had it before
  */
-public record Delivery(Message message, boolean isPolled, boolean isAlone) {
+public record Delivery(Message message, boolean isPolled, boolean isAlone, Runnable whenStored) {
     /**
      * Makes the delivery of a message that the application passes in, with texts that PostgreSQL accepts. It never
      * counts as polled, even if the application has got the message from a worker.
@@ -20,7 +22,15 @@ public record Delivery(Message message, boolean isPolled, boolean isAlone) {
         var headers = headersToStore == null ? null : Headers.clean(headersToStore);
         var stored = new Message(Texts.key(m.id()), Texts.key(m.context()), m.payload(), Texts.key(m.type()),
             m.position(), m.key(), headers);
-        return new Delivery(stored, false, false);
+        return new Delivery(stored, false, false, null);
+    }
+
+    public Delivery toBeStored(Runnable whenStored) {
+        return new Delivery(message, isPolled, isAlone, whenStored);
+    }
+
+    public boolean mustBeStored() {
+        return whenStored != null;
     }
 
     /**

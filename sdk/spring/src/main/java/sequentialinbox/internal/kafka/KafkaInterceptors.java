@@ -12,7 +12,8 @@ import sequentialinbox.internal.consumer.Unstored;
 
 /**
  * The interceptor of the starter's containers. It tells {@link Listeners} that the inbox may throw in the container's
- * thread, because the record is then repeated, and tells {@link Unstored} when the listener gets new records.
+ * thread, because the record is then repeated, and tells {@link Unstored} and {@link Polls} when the listener
+ * gets new records.
  *
  * <p>The application's own interceptor runs too, but cannot drop a record. It was written for what the application's
  * deserializer returns, so it might drop every record here, where all values are bytes.
@@ -54,6 +55,7 @@ final class KafkaInterceptors implements RecordInterceptor<Object, Object>, Batc
     public ConsumerRecord<Object, Object> intercept(
             ConsumerRecord<Object, Object> record, Consumer<Object, Object> consumer) {
         Unstored.begin();
+        Polls.onRecord(KafkaRecords.name(record));
         return record;
     }
 

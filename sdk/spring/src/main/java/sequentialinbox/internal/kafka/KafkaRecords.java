@@ -1,18 +1,23 @@
 package sequentialinbox.internal.kafka;
 
 import java.util.HashMap;
+import java.util.Map;
 import java.util.Objects;
+import java.util.regex.Pattern;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.springframework.util.StringUtils;
 import sequentialinbox.Inbox.Identifier;
 import sequentialinbox.Inbox.Message;
 import sequentialinbox.internal.consumer.Listeners;
 import sequentialinbox.internal.inbox.Headers;
+import sequentialinbox.internal.inbox.OffsetCalls.Origin;
 import sequentialinbox.internal.inbox.Texts;
 import sequentialinbox.internal.inbox.Verdict;
 
-/** Makes messages of Kafka's records. */
+/** Makes messages of Kafka's records, and reads from a message which record it was. */
 public final class KafkaRecords {
+    private static final Pattern NAME_AND_TIMESTAMP = Pattern.compile("([\\w.-]{1,249}-\\d{1,9})@(\\d{1,18}) (\\d{1,18})");
+
     /** The value of the property inbox.id-header. It is static, because Message.ordered() is a static method. */
     private static volatile String idHeader = "id";
 
@@ -48,10 +53,36 @@ public final class KafkaRecords {
         var headers = new HashMap<String, String>();
         record.headers().forEach(it -> headers.put(it.key(), it.value() == null ? null : Texts.key(it.value())));
         // This header tells an operator where a dead letter came from.
-        headers.put("kafka_record", record.topic() + "-" + record.partition() + "@" + record.offset());
+        headers.put("kafka_record", name(record));
         headers.compute("kafka_timestamp", (_, _) -> record.timestamp() < 0 ? null : Long.toString(record.timestamp()));
         var context = key != null && key.length > 0 ? Texts.key(key) : null;
         return new Message(headers.get(idHeader), context, bytes(record.value()), null, null, key, Headers.write(headers));
+    }
+
+    static String name(ConsumerRecord<?, ?> record) {
+        return record.topic() + "-" + record.partition() + "@" + record.offset();
+    }
+
+    /** Returns null unless the message has the header of a record. */
+    static String nameIn(Message message) {
+        return headersOf(message).get("kafka_record");
+    }
+
+    /** Returns null unless the message has the headers of a record. */
+    static Origin originIn(Message message) {
+        var headers = headersOf(message);
+        var timestamp = Objects.requireNonNullElse(headers.get("kafka_timestamp"), "0");
+        var parts = NAME_AND_TIMESTAMP.matcher(headers.get("kafka_record") + " " + timestamp);
+        if (!parts.matches()) return null;
+        return new Origin(parts.group(1), Long.parseLong(parts.group(2)), Long.parseLong(parts.group(3)));
+    }
+
+    private static Map<String, String> headersOf(Message message) {
+        try {
+            return Headers.read(message.headers());
+        } catch (IllegalArgumentException _) {
+            return Map.of(); // the inbox will refuse them
+        }
     }
 
     /**

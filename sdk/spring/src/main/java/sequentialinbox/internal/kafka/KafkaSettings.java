@@ -127,6 +127,7 @@ public final class KafkaSettings {
         var consumer = unwrapped;
         for (var postProcessor : postProcessors) consumer = postProcessor.apply(consumer);
         var proxies = new ProxyFactory(consumer);
+        proxies.addAdvice(new KafkaReading(consumer));
         proxies.addAdvice(new KafkaRewind(consumer));
         proxies.addAdvice(new KafkaMarkers(consumer));
         proxies.addAdvice(new KafkaNewTopics(consumer, KafkaClientInternals.topicIds(unwrapped)));

@@ -1,5 +1,8 @@
 package sequentialinbox.internal.processing;
 
+import java.util.List;
+import sequentialinbox.internal.inbox.Calls;
+import sequentialinbox.internal.inbox.Delivery;
 import sequentialinbox.internal.inbox.Session;
 import sequentialinbox.internal.inbox.Time;
 
@@ -16,6 +19,10 @@ final class BatchRules {
         }
     }
 
+    /** Rolls a batch back before its first handler. That is no failure, and says nothing about the batch's size. */
+    @SuppressWarnings("serial")
+    static final class MustBeStored extends RuntimeException {}
+
     /**
      * A batch has a lock_timeout of 20 ms. A handler that takes almost as long may have met it, and swallowed the
      * error.
@@ -23,6 +30,13 @@ final class BatchRules {
     private static final long SLOW_MILLIS = 18;
 
     private Unfit suspension;
+
+    /** A batch of duplicates may have messages that must be stored, but no handler may get one. */
+    static void checkMayRun(List<Delivery> deliveries, Calls.Taken taken) {
+        for (int i = 0; i < deliveries.size(); i++) {
+            if (deliveries.get(i).mustBeStored() && taken.flags().get(i)) throw new MustBeStored();
+        }
+    }
 
     /**
      * Throws, because a handler begins another transaction, as with REQUIRES_NEW. That one would not see the writes of the

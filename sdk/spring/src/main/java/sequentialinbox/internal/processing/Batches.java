@@ -49,6 +49,10 @@ public final class Batches {
             size.afterBatch(generation, batch.size(), Time.since(startedAt));
             return result.taken().stream().map(it -> it ? Outcome.PROCESSED : Outcome.NOT_TAKEN).toList();
         }
+        if (result.error() instanceof BatchRules.MustBeStored) {
+            failed.addAll(batch);
+            return List.of();
+        }
         var isUnknown = result.culprit() == Result.NOBODY;
         size.afterFailure(generation, isUnknown ? batch.size() : result.culprit() + 1, Time.since(startedAt));
         if (size.keepsFalling()) processor.warnOfFailingBatches(result.error());

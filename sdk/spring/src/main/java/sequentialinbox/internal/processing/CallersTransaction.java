@@ -1,5 +1,6 @@
 package sequentialinbox.internal.processing;
 
+import java.util.function.Supplier;
 import org.springframework.jdbc.core.ConnectionCallback;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
@@ -21,13 +22,14 @@ public record CallersTransaction(Database database) {
     /**
      * Runs the work in the caller's transaction. If the work fails, the transaction is marked rollback-only: a caller
      * that caught the error would otherwise commit, and PostgreSQL would roll back while the driver reports success.
+     * The work returns what to run after the commit.
      */
-    public void join(Runnable work, Runnable afterCommit) {
+    public void join(Supplier<Runnable> work) {
         // PROPAGATION_MANDATORY does not check enough: in an AFTER_COMMIT listener, the transaction manager would still
         // find the transaction that has ended.
         Assert.state(isOpen(), "putInTransaction needs an active transaction of the inbox's DataSource");
         var mandatory = new DefaultTransactionDefinition(TransactionDefinition.PROPAGATION_MANDATORY);
-        new TransactionTemplate(database.transactions().manager(), mandatory).executeWithoutResult(_ -> work.run());
+        var afterCommit = new TransactionTemplate(database.transactions().manager(), mandatory).execute(_ -> work.get());
         TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void afterCommit() {

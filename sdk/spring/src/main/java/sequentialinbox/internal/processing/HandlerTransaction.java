@@ -20,7 +20,7 @@ import sequentialinbox.internal.inbox.TransactionRunner;
  * The transaction of one delivery or of a batch. It calls inbox_take, runs the handler for each message that the inbox
  * gives out, and commits. It only reports a failure: recording that is left to the caller.
  */
-final class HandlerTransaction implements TransactionSynchronization {
+public final class HandlerTransaction implements TransactionSynchronization {
     private final Calls calls;
     private final Handler handler;
     private final TransactionRunner transactions;
@@ -50,7 +50,7 @@ final class HandlerTransaction implements TransactionSynchronization {
     }
 
     /** Returns the handler's transaction that this thread is in, if any. */
-    static Optional<HandlerTransaction> current() {
+    public static Optional<HandlerTransaction> current() {
         if (!TransactionSynchronizationManager.isSynchronizationActive()) return Optional.empty();
         return TransactionSynchronizationManager.getSynchronizations().stream()
             .filter(HandlerTransaction.class::isInstance).map(HandlerTransaction.class::cast).findAny();
@@ -123,6 +123,7 @@ final class HandlerTransaction implements TransactionSynchronization {
      */
     private void handleAll(TransactionStatus transaction) {
         try {
+            BatchRules.checkMayRun(deliveries, taken);
             session.limit(null);
             isolation.tellSpring();
             commit = Commit.register(transactions.manager(), transaction, session, this::limitLastFlush, this::done);

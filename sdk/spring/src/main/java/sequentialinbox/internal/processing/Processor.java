@@ -64,7 +64,7 @@ public final class Processor {
         var span = telemetry.span(calls.consumer(), delivery);
         Outcome outcome = null;
         try {
-            outcome = process(delivery, span, owner);
+            outcome = delivery.mustBeStored() ? put(delivery) : process(delivery, span, owner);
             return outcome;
         } catch (RuntimeException | Error error) {
             span.fail(error);
@@ -162,19 +162,17 @@ public final class Processor {
      * Stores the message. A put is idempotent, so it is repeated on another connection if the pool has handed out one
      * that is dead, read-only or has an outdated library (W29).
      */
-    public void put(Delivery delivery) {
+    public Outcome put(Delivery delivery) {
         var startedAt = Time.now();
         var mayWait = Calls.isLarge(List.of(delivery));
         var readOnly = 0;
         for (int repeats = 0; ; repeats++) {
             try {
-                calls.put(delivery, mayWait);
-                return;
+                var isNew = calls.put(delivery, mayWait);
+                if (isNew && delivery.mustBeStored()) delivery.whenStored().run();
+                return Outcome.NOT_TAKEN;
             } catch (RuntimeException error) {
-                if (Errors.isInvalid(error)) {
-                    fail(delivery, error, true);
-                    return;
-                }
+                if (Errors.isInvalid(error)) return fail(delivery, error, true);
                 if (!mayWait && Calls.hasUsedUpFirstTry(error, startedAt)) {
                     mayWait = true;
                     continue;
