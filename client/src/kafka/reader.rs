@@ -236,9 +236,14 @@ where
     ) -> Result<Option<T>, Error> {
         let (runner, halt) = (&self.consumer.runner, &self.ending.halt);
         let mut unready = None;
-        while let Some(result) = halt.run_until_cancelled(call()).await {
-            let error = match result {
-                Ok(answer) => return Ok(Some(answer)),
+        loop {
+            // Without a dispatcher, the loop finishes its poll also after the halt, so it needs the answer.
+            let result = match self.backlog {
+                Some(_) => halt.run_until_cancelled(call()).await,
+                None => Some(call().await),
+            };
+            let error = match result.transpose() {
+                Ok(answer) => return Ok(answer),
                 Err(error) if error.is_misconfiguration() => return Err(error.into()),
                 Err(error) => error,
             };
@@ -247,9 +252,10 @@ where
             Observation::start(&runner.policy, &job.delivery())
                 .end(None, Some(&Failure::of(&error)));
             warn_of_repeat(&runner.policy, &error);
-            halt.run_until_cancelled(time::sleep(PAUSE)).await;
+            if halt.run_until_cancelled(time::sleep(PAUSE)).await.is_none() {
+                return Ok(None);
+            }
         }
-        Ok(None)
     }
 
     /// Repeats a call until it succeeds. Returns `None` if the halt comes first.

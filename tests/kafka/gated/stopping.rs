@@ -1,5 +1,6 @@
 //! What the loop does at its stop with the records that it has read (K1).
 
+use inbox_test_support::inbox::Session;
 use nix::sys::signal::Signal;
 
 use super::{Registry, Scene, scenes};
@@ -10,6 +11,7 @@ scenes!(
     the_shutdown_timeout_uses_no_attempt_and_moves_no_offset,
     the_shutdown_timeout_without_concurrency,
     a_job_that_stops_at_its_last_record_finishes_all,
+    a_stop_during_the_start_finishes_the_poll_without_concurrency,
     a_job_also_finishes_the_records_that_it_stores_at_its_third_start,
     the_third_start_of_a_job_runs_its_records,
     a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back,
@@ -94,6 +96,21 @@ fn a_job_that_stops_at_its_last_record_finishes_all(scene: &mut Scene) {
     assert!(instance.wait().success());
     assert_eq!(scene.effects(), "a-0 a-1 a-2 last-0");
     assert!(scene.topic.is_acknowledged() && !instance.log().contains("to Kafka"));
+}
+
+fn a_stop_during_the_start_finishes_the_poll_without_concurrency(scene: &mut Scene) {
+    scene.set("CONCURRENCY", 1);
+    scene.set("SHUTDOWN_SECONDS", 3600);
+    let mut holder = Session::new(&scene.database);
+    holder.run("BEGIN; LOCK inbox._inbox_start");
+    scene.send_ids(0, "a-0");
+    scene.start_instance();
+    scene.wait_until_blocked_by(&holder);
+    scene.instances[0].signal(Signal::SIGTERM);
+    let mut instance = stopping(scene);
+    drop(holder);
+    assert!(instance.wait().success());
+    assert_eq!(scene.effects(), "a-0");
 }
 
 /// Stops a job at its third start, while the first of its stored records runs. Returns its log.

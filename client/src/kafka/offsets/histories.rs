@@ -82,3 +82,30 @@ fn each_history_has_its_commits() {
         }
     }
 }
+
+#[test]
+fn notes_begin_with_a_start_and_follow_a_revoked_partition_but_not_a_lost_one() {
+    let (mut offsets, place) = (Offsets::default(), ("orders", 0));
+    let note = |offsets: &mut Offsets| {
+        let notes = offsets.notes_due();
+        let records = Vec::from_iter(notes.iter().map(|it| it.next_record.clone()));
+        offsets.have_noted(notes);
+        records
+    };
+    offsets.assign(place, Some(5), None);
+    let [first, second, third] = [5, 6, 7].map(|it| offsets.read(place, it));
+    assert!(first.is_first && !second.is_first);
+    assert_eq!(note(&mut offsets), [""; 0]);
+
+    offsets.begin_notes(&first);
+    offsets.revoke(place);
+    offsets.finish([first]);
+    assert_eq!(note(&mut offsets), ["orders-0@6"]);
+    assert_eq!(note(&mut offsets), [""; 0]);
+
+    offsets.lose([]);
+    offsets.finish([second, third]);
+    assert_eq!(note(&mut offsets), [""; 0]);
+    offsets.assign(place, Some(9), None);
+    assert!(offsets.read(place, 9).is_first);
+}
