@@ -52,7 +52,7 @@ export async function consume(
   if (typeof finishOnStop !== "boolean") throw wrongType("finishOnStop", "a boolean", finishOnStop);
   checkTopics(topics);
   const checked = checkedOptions(options);
-  const { settings, inbox, loops, storedSuspects } = internalsOf(consumer);
+  const { settings, inbox, loops } = internalsOf(consumer);
   const library = await loadLibrary();
 
   // At the stop, the loop reads no more. At the halt, it also starts no further message of Kafka. After an error or the
@@ -85,9 +85,9 @@ export async function consume(
   const notes = new Notes(inbox, settings, () => polls.reached);
   const working = consumer.work(settings.concurrency, stop.signal).catch(fail);
   await Promise.all([working, reader.run(stop.signal, halt.signal).catch(fail).then(() => notes.end())]);
-  if (storedSuspects.size > 0 && (finishOnStop || !polls.readsOn)) {
-    if (await finishStored(consumer, end.signal).catch(fail)) storedSuspects.clear();
-    else if (finishOnStop) warn(settings, "finishOnStop could not finish the stored records, and leaves them to the next run");
+  const owed = polls.owedAtStop(finishOnStop);
+  if (owed > 0 && !(await finishStored(consumer, owed, end.signal).catch(fail)) && finishOnStop) {
+    warn(settings, "finishOnStop could not finish the stored records, and leaves them to the next run");
   }
   end.abort(); // a task may still be waiting for a permit
   loops.delete(canRead);

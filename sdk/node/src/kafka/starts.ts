@@ -30,19 +30,18 @@ export class Starts {
   readonly #inbox: Inbox;
   readonly #settings: Settings;
   readonly #group: string;
-  readonly #storedSuspects: Set<string>;
   /** Lets the inbox count this loop only once at a record. */
   readonly #reader = randomUUID();
   readonly #starts = new WeakMap<Stint, Start>();
   /** The last start of each partition. */
   readonly #latest = new Map<string, Start>();
+  /** Whether the loop has stored a new suspect. */
+  hasStored = false;
 
-  /** The key of each new suspect goes into `storedSuspects`. */
-  constructor(inbox: Inbox, settings: Settings, group: string, storedSuspects: Set<string>) {
+  constructor(inbox: Inbox, settings: Settings, group: string) {
     this.#inbox = inbox;
     this.#settings = settings;
     this.#group = group;
-    this.#storedSuspects = storedSuspects;
   }
 
   hasStarted({ topic, partition }: Place): boolean {
@@ -83,9 +82,9 @@ export class Starts {
 
   #newMark(start: Start): Mark {
     return {
-      noteStored: (key) => {
+      noteStored: () => {
         start.mark = undefined;
-        this.#storedSuspects.add(key);
+        this.hasStored = true;
       },
     };
   }

@@ -39,8 +39,8 @@ export interface Job {
 }
 
 export interface Mark {
-  /** The job with this key was new, and is now stored. */
-  noteStored(key: string): void;
+  /** The job was new, and is now stored. */
+  noteStored(): void;
 }
 
 /** The search for the bad message of a failed list. All jobs of that list share it. */

@@ -148,7 +148,7 @@ export class Processor {
   async store(job: Job): Promise<boolean> {
     try {
       const isNew = await this.inbox.put(job.args);
-      if (isNew) job.mark?.noteStored(job.key);
+      if (isNew) job.mark?.noteStored();
       return isNew;
     } catch (error) {
       if (!mayBeInvalid(error)) throw error;
