@@ -62,6 +62,13 @@ export function countIgnored(consumer: string, count: number): void {
   withApi((api) => instrumentsOf(api.metrics.getMeterProvider()).consumed.add(count, attributes));
 }
 
+/** Counts the outcome `error` for a message that waits, because the database has refused what must come before it. */
+export function countRefusal(consumer: string, message: Traced, error: unknown): void {
+  const span = new Span(consumer, message);
+  span.fail(error);
+  span.end("error");
+}
+
 interface Traced {
   id: string | null;
   headers?: object | null;

@@ -19,7 +19,7 @@ import { DEFAULT_LIST_SIZE, type Settings } from "../processing/policy.js";
 import type { Outcome, Processor } from "../processing/processor.js";
 import { forgetSearch } from "../processing/search.js";
 import { onAbort, pause, unlessAborted } from "../processing/signals.js";
-import { Span } from "../processing/telemetry.js";
+import { countRefusal } from "../processing/telemetry.js";
 import { Caution, type Running } from "./caution.js";
 import { keysOf, maxTasks, shareSize } from "./concurrency.js";
 import { Queue, type Arrival, type Size } from "./queue.js";
@@ -335,9 +335,7 @@ export class Dispatcher<Ticket> {
     const othersWork = this.#finishedAt >= refusedAt || this.#transactions > 0;
     const waiting = this.#queue.oldestReady;
     if (this.#halt.aborted || !waiting || othersWork) return;
-    const span = new Span(this.#settings.name, waiting.message);
-    span.fail(error);
-    span.end("error");
+    countRefusal(this.#settings.name, waiting.message, error);
     this.#warnOnceASecond(error);
   }
 
