@@ -18,7 +18,7 @@ const DOMAINS: &str = r#"
     CREATE DOMAIN loose AS text COLLATE loose;
     CREATE DOMAIN loose_list AS text[] COLLATE loose"#;
 
-/// One transaction on each line. `@` stands for a cast to one of the domains.
+/// One transaction on each line. `@` stands for a cast to one of the domains, so that of a record is `\x40`.
 const CALLS: &str = r#"
     SELECT inbox_declare_sequence('line'@, ordering => 'arrival'@, on_failure => 'block'@)
     SELECT inbox_declare_sequence('LINE'@, ordering => 'position'@)
@@ -70,10 +70,10 @@ const CALLS: &str = r#"
     SELECT name, idempotence_id, skipped_by, skip_reason FROM inbox_skipped_messages ORDER BY id
     SELECT inbox_declare_sequence('twin'@, ordering => 'arrival'@, messages => '[{"type": "u"}]')
     SELECT inbox_type('twin'@, 'u'@), inbox_type('typed'@, 'u'@), inbox_type('typed'@, 'U'@)
-    SELECT inbox_note_offsets('p'@, '{t-0@9,T-0@8}'@_list), inbox_note_offsets('P'@, '{t-0@7}'@_list)
+    SELECT inbox_note_offsets('p'@, E'{t-0\x409,T-0\x408}'@_list), inbox_note_offsets('P'@, E'{t-0\x407}'@_list)
     WITH aged AS (UPDATE inbox_offset_note SET is_expired = true RETURNING 1) SELECT count(*) FROM aged
-    SELECT s.starts, s.check_below FROM unnest('{r,R}'::text[]) AS r, inbox_start_reading('p'@, 'g'@, r@, '{t-0@1,T-0@1}'@_list, '{1,1}') AS s
-    SELECT inbox_check_replay('p'@, '{t-0@1,T-0@2}'@_list, '{1,1}', '{m,none}'@_list, '{NULL,c}'@_list, '{t,T}'@_list)
+    SELECT s.starts, s.check_below FROM unnest('{r,R}'::text[]) AS r, inbox_start_reading('p'@, 'g'@, r@, E'{t-0\x401,T-0\x401}'@_list, '{1,1}') AS s
+    SELECT inbox_check_replay('p'@, E'{t-0\x401,T-0\x402}'@_list, '{1,1}', '{m,none}'@_list, '{NULL,c}'@_list, '{t,T}'@_list)
     SELECT inbox_allow_replay('p'@, 't'@)
     SELECT inbox_grant('pg_monitor', 'MONITOR'@)
     SELECT inbox_grant('pg_monitor', 'monitor'@)
