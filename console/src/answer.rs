@@ -86,7 +86,11 @@ fn obstacle(context: &Context, types: &[DeclaredType], queue: &[Queued]) -> Opti
 }
 
 /// Says what the next messages of a context are doing, if it has any.
-fn progress(context: &Context, types: &[DeclaredType], queue: &[Queued]) -> Option<Html> {
+pub(crate) fn progress(
+    context: &Context,
+    types: &[DeclaredType],
+    queue: &[Queued],
+) -> Option<Html> {
     if context.waiting > 0 {
         return Some(html! { "It waits for " (obstacle(context, types, queue)?) "." });
     }

@@ -328,7 +328,7 @@ async fn absence(session: &Session, blocked: &Blocked) -> Result<Card, Error> {
             @for context in &oldest {
                 span.short {
                     a href={ "/contexts/" (context.id) } { bdi { (context.context_id) } }
-                    @if is_gap { " is missing " } @else { " waits for " } (awaited(&context.cause, &context.conditions))
+                    @if is_gap { " is missing " } @else { " waits for " } (awaited(&context.cause, &context.conditions, context.awaited_ids.as_ref()))
                 }
             }
             @if number > ids.len() as i64 { a href=(waiting) { "and " (grouped(number - ids.len() as i64)) " more" } }

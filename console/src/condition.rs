@@ -88,9 +88,9 @@ impl Condition {
     }
 }
 
-/// Says what something waits for: the message types that its conditions still need, a position, or a message
-/// such as `message 17`.
-pub(crate) fn awaited(causes: &[String], conditions: &[Value]) -> Html {
+/// Says what something waits for: the message types that its conditions still need, a position, or a message.
+/// The inbox names a message by the number of its row, as in `message 17`, and `ids` maps that to the producer's id.
+pub(crate) fn awaited(causes: &[String], conditions: &[Value], ids: Option<&Value>) -> Html {
     let mut parts: Vec<_> = conditions.iter().map(Condition::of).collect();
     for cause in causes {
         if !parts.iter().any(|it| it.names(cause)) {
@@ -99,13 +99,11 @@ pub(crate) fn awaited(causes: &[String], conditions: &[Value]) -> Html {
     }
     let rest = Condition::All(parts).rest(&|name| causes.iter().any(|it| it == name));
     let name = |cause: &str| {
-        let message = cause
-            .strip_prefix("message ")
-            .and_then(|it| it.parse::<i64>().ok());
+        let id = ids.and_then(|it| it[cause].as_str());
         html! {
-            @match message {
-                Some(id) => a href={ "/messages/" (id) } { (cause) },
-                None => bdi { (cause) },
+            @match (cause.strip_prefix("message "), id) {
+                (Some(row), Some(id)) => { "message " a href={ "/messages/" (row) } { bdi { (id) } } }
+                _ => bdi { (cause) },
             }
         }
     };

@@ -2,6 +2,9 @@
 async function refresh() {
   if (document.hidden) return;
   const response = await fetch(location.href).catch(() => null);
+  if (response?.headers.has("inbox-console-address")) {
+    return showOutage("The console was restarted, and its address has changed. Open the one that it has printed.");
+  }
   const page = new DOMParser().parseFromString(await response?.text().catch(() => "") ?? "", "text/html");
   // A proxy answers with a page of its own if the console is down, or the login has expired.
   const newest = page.querySelector(".notice + main");

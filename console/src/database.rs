@@ -10,8 +10,10 @@ use deadpool::{
     Runtime,
     managed::{Object, Pool, PoolError},
 };
+use deadpool_postgres::Transaction;
 use tokio_postgres::{
-    Config, Error, Statement, ToStatement, config::SslMode, error::DbError, types::ToSql,
+    Config, Error, IsolationLevel, Statement, ToStatement, config::SslMode, error::DbError,
+    types::ToSql,
 };
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -170,9 +172,9 @@ pub(crate) struct Session {
     pub(crate) name: String,
     /// Whether the role may call the functions for operators.
     pub(crate) may_act: bool,
-    /// When the request came, in Unix time.
+    /// When the request came or, after an action, when that has ended. It is in Unix time.
     pub(crate) time: String,
-    /// The same in ISO 8601.
+    /// When the request came, in ISO 8601.
     pub(crate) date: String,
     /// The same, to compare it with other times of the server.
     pub(crate) now: SystemTime,
@@ -195,6 +197,27 @@ impl Session {
 
     pub(crate) async fn prepare(&self, sql: &str) -> Result<Statement, Error> {
         self.connection.client.prepare_cached(sql).await
+    }
+
+    /// Begins a transaction in which each statement sees what was committed before it. Dropping it rolls it back.
+    pub(crate) async fn begin(&mut self) -> Result<Transaction<'_>, Error> {
+        let transaction = self.connection.client.build_transaction();
+        transaction
+            .isolation_level(IsolationLevel::ReadCommitted)
+            .start()
+            .await
+    }
+
+    /// Moves `time` to the present, because the buttons of a page leave out what has changed after it.
+    pub(crate) async fn renew_time(&mut self) -> Result<(), Error> {
+        let sql = "SELECT extract(epoch FROM now())::text";
+        self.time = self
+            .connection
+            .client
+            .query_one(sql, &[])
+            .await?
+            .try_get(0)?;
+        Ok(())
     }
 
     /// Returns the server's warnings since the last call.

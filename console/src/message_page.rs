@@ -103,6 +103,12 @@ async fn errors(session: &Session, id: i64, attempts: i32) -> Page {
         }
         @if !errors.is_empty() {
             h2 { "Errors" @if attempts > 1 { small { " of " (plural(attempts.into(), "failure")) ", newest first" } } }
+            @if !session.wants_payloads {
+                p {
+                    "An error can quote the payload, so this is only its headline. To see all of it, start the console with "
+                    code { "--show-payloads" } "."
+                }
+            }
             ol.errors {
                 @for error in &errors {
                     li {
@@ -171,10 +177,10 @@ pub(crate) async fn message(
     Query(identity): Query<Identity>,
     Form(form): Fields,
 ) -> Page {
-    let session = console.open().await?;
+    let mut session = console.open().await?;
     let mut message = session.listed_messages(&[id]).await?.pop();
     let identity = message.as_ref().map_or(identity, Identity::of);
-    let notice = act(&session, &trials, method, &form, &Filter::default()).await?;
+    let notice = act(&mut session, &trials, method, &form, &Filter::default()).await?;
     if !notice.is_empty() {
         message = session.listed_messages(&[id]).await?.pop();
     }
@@ -193,7 +199,7 @@ pub(crate) async fn message(
     Ok(page(Some(&session), &identity.id, &notice, content))
 }
 
-/// Returns the newest error of a message as plain text.
+/// Returns the newest error of a message as plain text: all of it, or its headline.
 pub(crate) async fn error(
     Extension(console): Extension<Console>,
     Path(id): Path<i64>,

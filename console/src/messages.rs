@@ -254,9 +254,9 @@ pub(crate) async fn list(
         };
         filter = filter.within(serde_urlencoded::from_str(&within).map_err(invalid)?);
     }
-    let session = console.open().await?;
+    let mut session = console.open().await?;
     let mut filter = session.narrow(filter).await?;
-    let notice = act(&session, &trials, method, &form, &filter).await?;
+    let notice = act(&mut session, &trials, method, &form, &filter).await?;
     // When an action has emptied a group, the operator wants to see the remaining ones.
     if !notice.is_empty()
         && !filter.error.is_empty()

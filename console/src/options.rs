@@ -20,7 +20,7 @@ pub(crate) struct Options {
     #[arg(long)]
     pub(crate) read_only: bool,
 
-    /// Show the payloads and headers of messages
+    /// Show the payloads and headers of messages, and whole errors instead of their headlines
     #[arg(long)]
     pub(crate) show_payloads: bool,
 

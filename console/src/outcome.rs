@@ -91,11 +91,7 @@ pub(crate) async fn run(
     // Calls of a prepared statement are sent at once, so they reach the server in the order of the targets.
     let statement = match action.name == FORCE_IN_ORDER.name {
         true => session.prepare_force_in_order().await?,
-        false => {
-            session
-                .prepare_call(action.name, action.is_for_instance())
-                .await?
-        }
+        false => session.prepare_call(action.name).await?,
     };
     let change = async |target: String| {
         let act = || session.act(&statement, &target);

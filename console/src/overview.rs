@@ -123,9 +123,9 @@ pub(crate) async fn overview(
     Query(filter): Query<Filter>,
     Form(form): Fields,
 ) -> Page {
-    let session = console.open().await?;
+    let mut session = console.open().await?;
     let filter = session.narrow(filter).await?;
-    let notice = act(&session, &trials, method, &form, &filter).await?;
+    let notice = act(&mut session, &trials, method, &form, &filter).await?;
     let owners = session.owners().await?;
     let blocked = session.blocked_contexts().await?;
     let rates = console.database.rates(&session).await?;

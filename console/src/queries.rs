@@ -1,7 +1,8 @@
 //! What the pages ask of the database: a method for each file in `queries/`.
 //!
-//! The queries use only objects that the reference describes, so they work with the extension and with
-//! `inbox.sql`. Lists and counts read all stored messages; everything else is found through indexes.
+//! Apart from the function for an error's headline, the queries use only objects that the reference describes. They
+//! work with the extension and with `inbox.sql`. Lists and counts read all stored messages; everything else is found
+//! through indexes.
 //!
 //! What several queries share is in `queries/shared/`. The head of a query names the files that it
 //! follows, and has an example of its parameters. The console sends these files one after the other, and
@@ -13,6 +14,7 @@
 //!
 //! To get the console's plan, add the `settings` of `database.rs`.
 
+use deadpool_postgres::Transaction;
 use tokio_postgres::{Error, Statement, types::ToSql};
 
 use crate::{
@@ -30,6 +32,7 @@ const SKIPPED: &str = include_str!("queries/shared/skipped.sql");
 const MESSAGES: &str = include_str!("queries/shared/messages.sql");
 const ORDERING: &str = include_str!("queries/shared/ordering.sql");
 const FILTER: &str = include_str!("queries/shared/filter.sql");
+const CONTEXT: &str = include_str!("queries/context.sql");
 
 /// How many messages or contexts are on one page.
 pub(crate) const PAGE: usize = 50;
@@ -133,7 +136,7 @@ impl Session {
         (consumers, errors): (Vec<&str>, Vec<&str>),
     ) -> Rows<FailureGroup> {
         let sql = include_str!("queries/failure_groups.sql");
-        self.with_messages(sql, &[&by_error, &consumers, &errors])
+        self.with_ordering(sql, &[&by_error, &consumers, &errors])
             .await
     }
 
@@ -224,8 +227,7 @@ impl Session {
     }
 
     pub(crate) async fn context(&self, id: i64) -> Result<Option<Context>, Error> {
-        let sql = include_str!("queries/context.sql");
-        Ok(self.query(sql, &[&id]).await?.pop())
+        Ok(self.query(CONTEXT, &[&id]).await?.pop())
     }
 
     pub(crate) async fn context_types(&self, context: &Context) -> Rows<DeclaredType> {
@@ -244,6 +246,45 @@ impl Session {
         let sql = include_str!("queries/context_claims.sql");
         let claims: Vec<Claim> = self.query(sql, &[&id]).await?;
         Ok(claims.into_iter().map(Message::from).collect())
+    }
+}
+
+/// A transaction in which nobody else can change a context or store a message in it, so that an action finds the
+/// context as it was checked.
+pub(crate) struct ContextLock<'a> {
+    transaction: Transaction<'a>,
+    id: i64,
+}
+
+impl Session {
+    pub(crate) async fn lock_context(&mut self, id: i64) -> Result<ContextLock<'_>, Error> {
+        let transaction = self.begin().await?;
+        let statement = transaction
+            .prepare_cached(include_str!("queries/lock_context.sql"))
+            .await?;
+        transaction.execute(&statement, &[&id]).await?;
+        Ok(ContextLock { transaction, id })
+    }
+}
+
+impl ContextLock<'_> {
+    async fn query<T: FromRow>(&self, sql: &str) -> Result<Option<T>, Error> {
+        let statement = self.transaction.prepare_cached(sql).await?;
+        let row = self.transaction.query_opt(&statement, &[&self.id]).await?;
+        row.as_ref().map(T::from_row).transpose()
+    }
+
+    pub(crate) async fn context(&self) -> Result<Option<Context>, Error> {
+        self.query(CONTEXT).await
+    }
+
+    /// Calls the function `inbox_{name}` for the context.
+    pub(crate) async fn call(&self, name: &'static str) -> Result<bool, Error> {
+        Ok(self.query(&format!("SELECT inbox_{name}($1)")).await? == Some(true))
+    }
+
+    pub(crate) async fn commit(self) -> Result<(), Error> {
+        self.transaction.commit().await
     }
 }
 
@@ -383,28 +424,18 @@ impl Session {
             .await
     }
 
-    /// Prepares the call of the function `inbox_{name}` for a message or an instance.
-    pub(crate) async fn prepare_call(
-        &self,
-        name: &'static str,
-        is_for_instance: bool,
-    ) -> Result<Statement, Error> {
-        let (table, version) = match is_for_instance {
-            true => ("sequence_instance", "t.state, t.next_position"),
-            false => (
-                "sequenced_message",
-                "extract(epoch FROM t.state_changed_at)",
-            ),
-        };
+    /// Prepares the call of the function `inbox_{name}` for a message.
+    pub(crate) async fn prepare_call(&self, name: &'static str) -> Result<Statement, Error> {
         let sql = format!(
-            "SELECT CASE WHEN inbox_{name}(t.id) THEN 'done' ELSE 'refused' END FROM {table} t
-             WHERE t.id = split_part($1, '/', 1)::bigint AND concat_ws('/', t.id, {version}) = $1"
+            "SELECT CASE WHEN inbox_{name}(t.id) THEN 'done' ELSE 'refused' END FROM sequenced_message t
+             WHERE t.id = split_part($1, '/', 1)::bigint
+               AND concat_ws('/', t.id, extract(epoch FROM t.state_changed_at)) = $1"
         );
         self.prepare(&sql).await
     }
 
-    /// Runs a prepared action, and names the outcome. The target is an id, with the time of a message's last
-    /// change or the state of an instance. Returns `None` if that is different now.
+    /// Runs a prepared action, and names the outcome. The target is an id, with the time of the message's last
+    /// change. Returns `None` if that is different now.
     pub(crate) async fn act(
         &self,
         statement: &Statement,

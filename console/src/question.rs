@@ -7,7 +7,7 @@ use maud::{Html, html};
 use tokio_postgres::Error;
 
 use crate::{
-    actions::{Action, SKIP, SKIP_AND_DELETE, SKIP_GAP},
+    actions::{SKIP, SKIP_AND_DELETE},
     buttons::no_default_button,
     database::Session,
     layout::{Instead, Page, grouped, plural},
@@ -25,6 +25,10 @@ const NAMED: usize = 10;
 /// How many targets its form has. They fit into the megabyte that nginx accepts by default.
 const MOST: usize = 20_000;
 
+pub(crate) fn no_target() -> Instead {
+    Instead::error(StatusCode::BAD_REQUEST, "The form has no valid target.")
+}
+
 /// Returns the question, or nothing if no message is left to ask about.
 pub(crate) async fn ask(
     session: &Session,
@@ -35,10 +39,7 @@ pub(crate) async fn ask(
     }: Selection,
 ) -> Result<Option<Html>, Instead> {
     if ids(&targets).is_empty() {
-        return Err(Instead::error(
-            StatusCode::BAD_REQUEST,
-            "The form has no valid target.",
-        ));
+        return Err(no_target());
     }
     let action = sent.action;
     if action.skips_messages() {
@@ -47,7 +48,7 @@ pub(crate) async fn ask(
     let total = targets.len();
     targets.truncate(MOST);
     let details = html! {
-        @if action.is_for_instance() { (contexts(session, action, &ids(&targets)).await?) }
+        @if action.is_for_instance() { (gaps(session, &ids(&targets)).await?) }
         @else { (message_list(session, &ids(&targets)).await?) }
         @if let Some(text) = left_out.explanation() { p { (text) } }
     };
@@ -55,7 +56,13 @@ pub(crate) async fn ask(
 }
 
 /// `total` also counts the targets for which the form has no room.
-fn form(sent: Sent<'_>, targets: &[String], total: usize, details: Html, choices: Html) -> Html {
+pub(crate) fn form(
+    sent: Sent<'_>,
+    targets: &[String],
+    total: usize,
+    details: Html,
+    choices: Html,
+) -> Html {
     let action = sent.action;
     let sentence = action.applied_to(&action.count(targets.len()));
     html! {
@@ -146,7 +153,7 @@ async fn ask_to_skip(
         label { "Reason" input type="text" name="reason" value=(sent.reason()) maxlength="2000"; }
         p {
             strong { (SKIP.button) } " keeps the payload, so that you can still read it. "
-            strong { (SKIP_AND_DELETE.button) } " keeps only the errors and the reason."
+            strong { (SKIP_AND_DELETE.button) } " keeps only the reason and the headline of each error."
         }
     };
     let delete = html! {
@@ -214,13 +221,23 @@ async fn message_list(session: &Session, ids: &[i64]) -> Page {
     })
 }
 
-async fn contexts(session: &Session, action: &Action, ids: &[i64]) -> Page {
+/// Names a context, and counts its messages.
+pub(crate) fn counts(context: &Context) -> Html {
+    html! {
+        bdi { (context.sequence_name) } " " strong { bdi { (context.context_id) } } ": "
+        (context.waiting) " waiting, " (context.ready) " ready, " (context.failed) " failed."
+    }
+}
+
+async fn gaps(session: &Session, ids: &[i64]) -> Page {
     Ok(html! {
         @for &id in ids.iter().take(NAMED) {
             @if let Some(context) = session.context(id).await? {
-                p { bdi { (context.sequence_name) } " " strong { bdi { (context.context_id) } } ": "
-                    (context.waiting) " waiting, " (context.ready) " ready, " (context.failed) " failed."
-                    @if action.name == SKIP_GAP.name { " " (gap(&context, &session.context_queue(id).await?)) }
+                p {
+                    (counts(&context))
+                    @if let (Some(positions), Some(end)) = (missing_positions(&context), context.gap_end) {
+                        " This skips " (positions) ". " (after_gap(&context, &session.context_queue(id).await?, end))
+                    }
                 }
             }
         }
@@ -228,16 +245,27 @@ async fn contexts(session: &Session, action: &Action, ids: &[i64]) -> Page {
     })
 }
 
-/// Says which positions are skipped, and which message is processed next.
-fn gap(context: &Context, queue: &[Queued]) -> Html {
-    let next = queue.iter().find_map(|it| Some((it.position?, it)));
+/// Says which message runs when the positions up to `end` are skipped, or why none does.
+fn after_gap(context: &Context, queue: &[Queued], end: i64) -> Html {
+    let is_skipping = context.on_failure.as_deref() == Some("skip");
+    let is_passed = |it: &Queued| it.status == "skipped" || is_skipping && it.status == "dead";
+    let mut next = end + 1;
+    let message = loop {
+        let mut ahead = context.ahead.as_chunks().0.iter();
+        let processed = ahead.find(|&&[first, last]| (first..=last).contains(&next));
+        match (processed, queue.iter().find(|it| it.position == Some(next))) {
+            (Some([_, last]), _) => next = last + 1,
+            (None, Some(message)) if is_passed(message) => next += 1,
+            (None, message) => break message,
+        }
+    };
     html! {
-        @if let Some(positions) = missing_positions(context) {
-            "This skips " (positions) "."
-            @if let Some((position, message)) = next {
-                " The next stored message is " bdi { (message.message_type) } " " bdi { (message.idempotence_id) }
-                ", at position " (position) "."
-            }
+        @if let Some(it) = message {
+            strong { bdi { (it.message_type) } " " bdi { (it.idempotence_id) } } ", at position " (next) ", "
+            @if ["dead", "retry"].contains(&&*it.status) { "is next, but has failed, so no message runs yet." }
+            @else { "will then run." }
+        } @else if queue.iter().any(|it| it.position > Some(next)) {
+            "Position " (next) " is missing too, so no message runs yet."
         }
     }
 }

@@ -196,6 +196,7 @@ rows! {
         oldest_waiting_at: Option<SystemTime>,
         cause: Vec<String>,
         conditions: Vec<Value>,
+        awaited_ids: Option<Value>,
     }
 
     /// `context.sql`
@@ -215,7 +216,9 @@ rows! {
         waits_for: Option<Vec<String>>,
         ordering: Option<String>,
         on_failure: Option<String>,
+        is_stream: bool,
         target: String,
+        version: String,
         next_position: Option<i64>,
         gap_end: Option<i64>,
         ahead: Vec<i64>,
@@ -266,6 +269,7 @@ rows! {
         attempts: i32,
         error: Option<String>,
         waits_for: Option<Vec<String>>,
+        awaited_ids: Option<Value>,
         condition: Option<Value>,
         claimed_predecessors: Vec<String>,
         leased_until: Option<SystemTime>,

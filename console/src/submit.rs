@@ -4,9 +4,11 @@ use axum::http::{Method, StatusCode};
 use tokio_postgres::Error;
 
 use crate::{
-    actions::{ACTIONS, RETRY},
+    actions::{ACTIONS, CLOSE, RETRY, SKIP_GAP},
+    close::ask_or_close,
     database::Session,
     filter::Filter,
+    gaps::skip_gaps,
     layout::Instead,
     log::Entry,
     outcome::{Outcome, run, summary},
@@ -20,7 +22,7 @@ use crate::{
 /// Does what a form asks for, and returns what has happened. Its button has the name of an action.
 /// Nothing happens if a page is only opened.
 pub(crate) async fn act(
-    session: &Session,
+    session: &mut Session,
     trials: &Trials,
     method: Method,
     form: &[(String, String)],
@@ -29,6 +31,17 @@ pub(crate) async fn act(
     if method != Method::POST {
         return Ok(String::new());
     }
+    let notice = submit(session, trials, form, filter).await?;
+    session.renew_time().await?;
+    Ok(notice)
+}
+
+async fn submit(
+    session: &mut Session,
+    trials: &Trials,
+    form: &[(String, String)],
+    filter: &Filter,
+) -> Result<String, Instead> {
     if !session.may_act {
         let reason =
             "This console is read-only. Use a role with operator access, without --read-only.";
@@ -45,7 +58,8 @@ pub(crate) async fn act(
         let reason = "The form has no action.";
         return Err(Instead::error(StatusCode::BAD_REQUEST, reason));
     };
-    let until = field(form, "until").unwrap_or(&session.time);
+    let now = session.time.clone();
+    let until = field(form, "until").unwrap_or(&now);
     let sent = Sent {
         action,
         button,
@@ -54,6 +68,10 @@ pub(crate) async fn act(
         until,
     };
     let selection = select(session, sent).await?;
+    if action.name == CLOSE.name {
+        let target = selection.targets.first().map_or("", String::as_str);
+        return ask_or_close(session, sent, target).await;
+    }
     let (found, omission) = (selection.targets.len(), selection.left_out.explanation());
     let shown = sent.shown().unwrap_or(found);
     // `until` misses a few, such as a failure that was not yet committed when the page was made.
@@ -85,10 +103,13 @@ pub(crate) async fn act(
         targets = begin_trial(session, trials, sent, targets).await?;
     }
     let ids = ids(&targets);
-    let entry = Entry::new(session, action.name, filter, &ids);
-    let outcomes = match action.skips_messages() {
-        true => skip_all(session, sent, &targets).await?,
-        false => run(session, action, targets).await?,
+    let mut entry = Entry::new(session, action.name, filter, &ids);
+    let outcomes = if action.skips_messages() {
+        skip_all(session, sent, &targets).await?
+    } else if action.name == SKIP_GAP.name {
+        skip_gaps(session, &targets, &mut entry).await
+    } else {
+        run(session, action, targets).await?
     };
     if is_trial {
         // A stale message may have been retried by the other half of a double click.

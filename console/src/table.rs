@@ -67,7 +67,7 @@ fn details(message: &Message, payload: Option<&String>) -> Html {
         } @else if let Some(at) = message.lease_expired_at {
             div { "lease expired " (time(Some(at))) " ago: its handler still runs, or no worker polls" }
         } @else if let Some(waits_for) = &message.waits_for {
-            div { "waits for " (awaited(waits_for, message.condition.as_slice())) }
+            div { "waits for " (awaited(waits_for, message.condition.as_slice(), message.awaited_ids.as_ref())) }
         }
         @for claimed in &message.claimed_predecessors {
             div { bdi { (claimed) } " " (ONLY_CLAIMED) }

@@ -70,7 +70,7 @@
       </resource>
     </resources>
     <testResources>
-      <testResource><directory>../../tests/conformance</directory><includes><include>cloudevents.json</include></includes></testResource>
+      <testResource><directory>../../tests/conformance</directory><includes><include>cloudevents.json</include><include>failing.sql</include></includes></testResource>
     </testResources>
     <plugins>
       <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>

@@ -5,29 +5,36 @@
 -- $2  the consumers of the causes of trials
 -- $3  their error groups, in the same order
 --
--- Follows: shared/unprocessed.sql shared/messages.sql
+-- Follows: shared/unprocessed.sql shared/messages.sql shared/ordering.sql
 -- Example: EXECUTE q(true, '{billing}', '{card refused}');
 
+-- Finding the line of an error is slow, so it is done once for each message.
+, failure AS MATERIALIZED (
+    SELECT m.id, m.name, CASE m.shown_status WHEN 'dead' THEN 'dead' ELSE m.flag END AS status, m.error_line,
+        m.sequence_instance_id, m.state_changed_at, m.is_poison, m.lacks_id, m.lacks_payload, m.rejected_because,
+        m.invalid
+    FROM message m
+    WHERE m.state = 'FAILED' AND (m.shown_status = 'dead' OR m.flag = 'retrying')),
+
 -- Many messages have the same error, so the slow regular expressions run only once for each.
-, error_groups AS (
+error_groups AS (
     SELECT jsonb_object_agg(e.error_line,
         left(translate(regexp_replace(regexp_replace(translate(e.error_line, '_', E'\n'),
             p.meaningful, '_\&_', 'g'), p.value, '#', 'g'), E'\n_', '_'), 200)) AS by_line
-    FROM (SELECT DISTINCT m.error_line FROM message m WHERE $1 AND m.state = 'FAILED') AS e
+    FROM (SELECT DISTINCT m.error_line FROM failure m WHERE $1) AS e
     CROSS JOIN error_pattern p),
 
 -- A row for each consumer, status, error and context.
 failed AS (
-    SELECT m.name, CASE m.shown_status WHEN 'dead' THEN 'dead' ELSE m.flag END AS status,
+    SELECT m.name, m.status,
         CASE WHEN $1 THEN (SELECT by_line FROM error_groups) ->> m.error_line ELSE '' END AS error,
         m.sequence_instance_id AS instance, count(*) AS messages, min(m.id) AS id, max(m.state_changed_at) AS time,
-        min(m.headline) AS first, max(m.headline) AS last,
+        min(left(m.error_line, 200)) AS first, max(left(m.error_line, 200)) AS last,
         count(*) FILTER (WHERE m.is_poison) AS poison, count(*) FILTER (WHERE m.lacks_id) AS without_id,
         count(*) FILTER (WHERE m.lacks_payload) AS without_payload,
         bool_and(m.rejected_because IS NOT NULL) AS are_rejected, bool_or(m.invalid) AS has_invalid,
-        array_agg(m.id) FILTER (WHERE $1) AS ids
-    FROM message m
-    WHERE m.state = 'FAILED' AND (m.shown_status = 'dead' OR m.flag = 'retrying')
+        array_agg(m.id) FILTER (WHERE $1 OR m.sequence_instance_id IS NOT NULL) AS ids
+    FROM failure m
     GROUP BY 1, 2, 3, 4),
 
 -- A row for each consumer, status and error, with what waits for it.
@@ -45,9 +52,12 @@ grouped AS (
         count(*) FILTER (WHERE w.waiting > 0) AS contexts, sum(w.waiting)::bigint AS waiting
     FROM failed f
     CROSS JOIN LATERAL (
-        SELECT count(*) AS waiting FROM sequenced_message r
-        WHERE r.sequence_instance_id = f.instance AND r.state = 'WAITING' AND NOT f.are_rejected
-          AND (f.status <> 'dead' OR (SELECT s.on_failure FROM sequence_type s WHERE s.name = f.name) = 'block')) AS w
+        SELECT CASE
+            WHEN count(*) = 0 THEN 0
+            WHEN f.ids && ARRAY(SELECT b.id FROM blocking_failure b WHERE b.instance = f.instance) THEN count(*)
+            ELSE 0
+        END AS waiting
+        FROM sequenced_message r WHERE r.sequence_instance_id = f.instance AND r.state = 'WAITING') AS w
     GROUP BY 1, 2, 3),
 
 -- A group is small if it blocks nothing and has fewer than 10 messages, or if its consumer has five that hold up more.

@@ -33,8 +33,10 @@ inspected AS (
         CROSS JOIN LATERAL (SELECT f.failure ->> 'error' AS last_error) AS m
         CROSS JOIN error_pattern p
         CROSS JOIN LATERAL (
-            SELECT coalesce(nullif(regexp_replace(split_part(ltrim(left(m.last_error, 300), E' \r\n'), E'\n', 1),
-                p.detail, p.hidden), ''), 'no error') AS error_line) AS e
+            SELECT coalesce(nullif(regexp_replace(CASE
+                WHEN p.shows_values THEN split_part(ltrim(left(m.last_error, 300), E' \r\n'), E'\n', 1)
+                ELSE _inbox_error_headline(m.last_error)
+            END, p.module_path, '\1', 'g'), ''), 'no error') AS error_line) AS e
         WHERE left(translate(regexp_replace(regexp_replace(translate(e.error_line, '_', E'\n'),
             p.meaningful, '_\&_', 'g'), p.value, '#', 'g'), E'\n_', '_'), 200) = $2) AS h)
 

@@ -9,6 +9,9 @@ SELECT s.id, s.sequence_name, s.context_id, s.waiting, s.ready, s.failed, s.olde
         WHERE NOT EXISTS (
             SELECT FROM inbox_messages m
             WHERE m.sequence_instance_id = s.id AND m.status = 'waiting' AND m.type = w.type)) AS cause,
+    (SELECT jsonb_object_agg(w.cause, r.idempotence_id) FROM unnest(s.waits_for) AS w (cause)
+     JOIN sequenced_message r ON r.id = substring(w.cause FROM '^message ([0-9]{1,18})$')::bigint
+     WHERE (r.sequence_instance_id = s.id) IS TRUE) AS awaited_ids,
     ARRAY(
         SELECT regexp_replace(t.release_condition::text, $re$ \(sent to ([^"\\]|\\.)*"$re$, '"', 'g')::jsonb
         FROM sequence_message_type t

@@ -12,6 +12,9 @@ SELECT m.id, m.name, m.sharer, m.bare_type AS message_type, m.idempotence_id,
     m.shown_status AS status,
     CASE WHEN m.status IN ('retry', 'overdue') THEN m.next_attempt_at ELSE m.state_changed_at END AS time,
     m.attempts, m.last_error AS error, m.waits_for, m.leased_until,
+    (SELECT jsonb_object_agg(w.cause, r.idempotence_id) FROM unnest(m.waits_for) AS w (cause)
+     JOIN sequenced_message r ON r.id = substring(w.cause FROM '^message ([0-9]{1,18})$')::bigint
+     WHERE (r.sequence_instance_id = m.sequence_instance_id) IS TRUE) AS awaited_ids,
     ARRAY(SELECT split_part(p.type, ' (sent to ', 1) FROM unnest(m.claimed_predecessors) AS p (type))
         AS claimed_predecessors,
     m.lease_expired_at, m.invalid, m.stays_rejected, m.is_poison, m.lacks_id, m.lacks_payload, m.target, m.paused,

@@ -5,13 +5,16 @@
 -- Example: EXECUTE q(2, 50000);
 
 SELECT (e.failure ->> 'at')::timestamptz AS time,
-    regexp_replace(CASE e.place WHEN 1 THEN left(r.last_error, $2) ELSE e.failure ->> 'error' END,
-        p.detail, p.hidden, 'g') AS error,
-    e.place = 1 AND length(r.last_error) > $2 AS is_cut
+    CASE WHEN p.shows_values THEN left(w.error, $2) ELSE _inbox_error_headline(w.error) END AS error,
+    (p.shows_values AND length(w.error) > $2) IS TRUE AS is_cut
 FROM sequenced_message r
 CROSS JOIN error_pattern p
 CROSS JOIN jsonb_array_elements(
-    CASE WHEN r.errors -> 0 ->> 'error' = left(r.last_error, 2000) THEN r.errors ELSE '[{}]' || r.errors END)
+    -- If a skip has left only headlines, that of the entry can lack what came after its 2,000 characters.
+    CASE WHEN r.errors -> 0 ->> 'error' = left(r.last_error, 2000)
+        OR r.state = 'SKIPPED' AND r.last_error ^@ (r.errors -> 0 ->> 'error') THEN r.errors
+        ELSE '[{}]' || r.errors END)
     WITH ORDINALITY AS e (failure, place)
+CROSS JOIN LATERAL (SELECT CASE e.place WHEN 1 THEN r.last_error ELSE e.failure ->> 'error' END AS error) AS w
 WHERE r.id = $1 AND r.last_error IS NOT NULL
 ORDER BY e.place;

@@ -228,6 +228,21 @@ fn a_button_with_a_count_leaves_out_later_failures() {
 }
 
 #[test]
+fn a_button_with_a_count_acts_on_the_page_that_an_action_has_returned() {
+    let (database, console) = mails(2);
+    let browser = Browser::new();
+    browser.open(&console.url("/messages"));
+    browser.click("Retry 2");
+    browser.wait_for("Retried 2 messages.");
+    // With the focus in it, the page is not refreshed.
+    browser.run("document.querySelector('main a').focus()");
+    browser.click("Skip 2");
+    browser.click("Skip 2 messages");
+    browser.wait_for("Skipped 2 messages.");
+    assert_eq!(database.value::<i64>(SKIPPED), 2);
+}
+
+#[test]
 fn a_failure_that_was_not_committed_yet_is_not_retried_unseen() {
     let (database, console) = mails(6);
     let mut worker = Session::new(&database);

@@ -3,7 +3,7 @@
 use inbox_test_support::{Database, inbox::Session};
 use serde_json::json;
 
-use crate::{CRASH, Console, assert_cards, assert_says, browser::Browser, cluster, visible};
+use crate::{CRASH, Console, assert_cards, assert_says, browser::Browser, cards, cluster, visible};
 
 /// Checks that these errors fall into these groups, and that each button acts on exactly one of them.
 fn assert_groups(groups: &[&[&str]]) {
@@ -13,7 +13,7 @@ fn assert_groups(groups: &[&[&str]]) {
         let fail = "SELECT inbox_record_failure('mail', md5($1), payload_text => '', error => $1, max_attempts => 1)";
         session.query(fail, &[&error]).unwrap();
     }
-    let console = Console::new(&database, &[]);
+    let console = Console::new(&database, &["--show-payloads"]);
     let (_, page) = console.get("/messages?status=dead");
     let forms = page.split("action=\".").skip(1);
     let forms = forms.map(|it| it.split('"').next().unwrap().replace("&amp;", "&"));
@@ -134,7 +134,7 @@ fn a_group_without_a_frequent_text_shows_a_real_error() {
         "SELECT inbox_record_failure('mail', key, NULL, '', format('no user %L', key), max_attempts => 1)
          FROM unnest('{ann,bob,cy,di}'::text[]) AS key",
     );
-    let console = Console::new(&database, &[]);
+    let console = Console::new(&database, &["--show-payloads"]);
     for path in ["/", "/messages?status=dead"] {
         assert_says(console.get(path), "no user #");
         assert_says(console.get(path), "For example: no user 'ann'");
@@ -187,6 +187,40 @@ fn cards_are_sorted_by_what_they_hold_up_and_small_groups_fold() {
             "1 dead letter audit refused audit First failure",
         ],
     );
+}
+
+#[test]
+fn a_card_blocks_only_the_contexts_that_wait_for_its_messages() {
+    let database = Database::on(cluster());
+    database.execute(
+        r#"SELECT inbox_declare_sequence('ledger', ordering => 'position'),
+               inbox_declare_sequence('order', messages => '[{"type": "packed"}, {"type": "paid"}, {"type": "credit"},
+                   {"type": "rated", "optional": true}, {"type": "labelled", "releaseCondition": {"predecessor": "packed"}},
+                   {"type": "shipped", "releaseCondition": {"and": [{"predecessor": "packed"},
+                       {"or": [{"predecessor": "paid"}, {"predecessor": "credit"}]}]}}]');
+           -- Position 3 was forced past the gap.
+           SELECT inbox_put('ledger', n::text, 'a', '', "position" => n) FROM generate_series(2, 4) AS n;
+           SELECT inbox_force(id), inbox_fail_message(id, 'forced') FROM inbox_messages WHERE position = 3;
+           SELECT inbox_take('order', 'credit', 'credited', '', 'credit'), inbox_done();
+           SELECT inbox_record_failure('order', context, context, '', context, failed, max_attempts => 1),
+               inbox_put('order', context, context, '', waiting)
+           FROM (VALUES ('unrelated', 'rated', 'labelled'), ('credited', 'paid', 'shipped'), ('unpaid', 'paid', 'shipped'),
+               ('unpacked', 'packed', 'labelled')) AS m (context, failed, waiting)"#,
+    );
+    let cards = cards(&Console::new(&database, &[]));
+    for start in [
+        "1 dead letter forced ledger First",
+        "1 dead letter unrelated order First",
+        "1 dead letter credited order First",
+        "1 dead letter unpaid order · blocks 1 context",
+        "1 dead letter unpacked order · blocks 1 context",
+        "2 contexts unrelated waits for packed credited waits for packed",
+    ] {
+        assert!(
+            cards.iter().any(|it| it.starts_with(start)),
+            "{start}: {cards:#?}"
+        );
+    }
 }
 
 #[test]

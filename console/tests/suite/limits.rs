@@ -47,7 +47,7 @@ fn long_errors_are_shortened() {
          SELECT inbox_fail('paid', id::text, inbox_sequence('order', 'o'), repeat('long', 200000) || 'end')
          FROM generate_series(1, 100) AS id",
     );
-    let console = Console::new(&database, &[]);
+    let console = Console::new(&database, &["--show-payloads"]);
     for path in [
         "/",
         "/contexts/1",

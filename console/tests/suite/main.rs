@@ -7,8 +7,10 @@ mod began;
 mod browser;
 mod buttons;
 mod causes;
+mod closing;
 mod compatibility;
 mod growth;
+mod headlines;
 mod limits;
 mod needs_cpu;
 mod outage;
@@ -409,7 +411,7 @@ fn a_question_names_its_target_and_what_happens_next() {
             format!("skip_gap={account}"),
             vec![
                 "account account-12",
-                "This skips position 4. The next stored message is account.entry entry-5, at position 5.",
+                "This skips position 4. account.entry entry-5, at position 5, will then run.",
             ],
         ),
         (
@@ -447,6 +449,8 @@ fn a_failure_holds_back_its_context_by_arrival() {
         line.find("m2") < line.find("m3") && line.contains("waiting"),
         "{line}"
     );
+    browser.wait_for("waits for message m2");
+    assert_says(console.get("/contexts?search=C7"), "c7 customer message m2");
     browser.click("Skip customer m2");
     browser.wait_for("1 waiting message will then run:\n\ncustomer m3");
 }
@@ -467,7 +471,7 @@ fn a_message_shows_all_its_errors() {
     database.execute("SELECT inbox_receive('order.delivered', 'd', 'closed', '');
         SELECT inbox_fail_message(id, 'the real cause'), inbox_retry(id), inbox_close(sequence_instance_id)
         FROM sequenced_message WHERE idempotence_id = 'd'");
-    let console = Console::new(&database, &[]);
+    let console = Console::new(&database, &["--show-payloads"]);
     let browser = Browser::new();
     browser.open(&console.url("/messages?search=mail"));
     browser.click("mail m");
@@ -735,6 +739,22 @@ fn without_a_proxy_only_the_printed_address_opens_it() {
         }
     }
     assert_eq!(database.value::<i64>(paused), 1);
+}
+
+#[test]
+fn the_address_needs_no_last_slash_and_an_old_tab_says_that_it_has_changed() {
+    let database = shop();
+    let console = Console::new(&database, &[]);
+    let browser = Browser::new();
+    browser.open(&console.url(""));
+    browser.click("Messages");
+    browser.wait_for("All matching messages");
+    let host = console.host.clone();
+    drop(console);
+    let mut again = Command::new(env!("CARGO_BIN_EXE_sequential-inbox-console"));
+    let _console = Console::start(again.args([database.dsn(), "--listen", &host]));
+    browser.run("return refresh()");
+    browser.wait_for("its address has changed");
 }
 
 #[test]

@@ -44,29 +44,7 @@ fn a_skipped_position_is_never_shown_as_processed() {
 }
 
 #[test]
-fn an_arrival_context_with_a_failure_cannot_be_closed() {
-    let database = Database::on(cluster());
-    database.execute(
-        "SELECT inbox_declare_sequence('line', ordering => 'arrival');
-         SELECT inbox_record_failure('line', '1', 'a', 'x', max_attempts => 1), inbox_put('line', '2', 'a', 'x')",
-    );
-    let console = Console::new(&database, &[]);
-    let page = visible(&console.get("/contexts/1").1);
-    assert!(
-        page.contains("Retry 1") && !page.contains("Close"),
-        "{page}"
-    );
-
-    // The page was loaded before the failure.
-    let (_, page) = console.post("/contexts/1", "close=1/OPEN&confirmed=1");
-    assert!(
-        visible(&page).contains("Retry or skip that message"),
-        "{page}"
-    );
-}
-
-#[test]
-fn a_context_offers_the_safe_action_first_and_skips_only_gaps() {
+fn a_failed_position_is_no_gap() {
     let database = Database::on(cluster());
     database.execute(
         r#"SELECT inbox_declare_sequence('ledger', ordering => 'position');
@@ -77,8 +55,10 @@ fn a_context_offers_the_safe_action_first_and_skips_only_gaps() {
     );
     let console = Console::new(&database, &[]);
     let page = visible(&console.get("/contexts/1").1);
-    let buttons = "Retry 1 failed message Close and dead-letter 1 message";
-    assert!(page.contains(buttons), "{page}");
+    assert!(
+        page.contains("Retry 1 failed message Unprocessed"),
+        "{page}"
+    );
 
     let (_, question) = console.post("/?name=ledger", "skip_gap=all");
     assert!(question.contains("Skip 5 gaps for good?"), "{question}");

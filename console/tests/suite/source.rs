@@ -33,11 +33,13 @@ fn words(source: &str) -> impl Iterator<Item = &str> {
     source.split(|it: char| !it.is_alphanumeric() && it != '_')
 }
 
-/// Internal objects and encodings can change in any version.
+/// Internal objects and encodings can change in any version. The inbox promises to keep only this one function.
 #[test]
 fn the_source_names_no_internal_object() {
     for (name, source) in [modules(), queries(), shared()].into_iter().flatten() {
-        let internal = words(&source).find(|it| it.starts_with("_inbox_") || *it == "chr");
+        let internal = words(&source)
+            .filter(|it| *it != "_inbox_error_headline")
+            .find(|it| it.starts_with("_inbox_") || *it == "chr");
         assert_eq!(internal, None, "{name}");
     }
 }

@@ -1,6 +1,6 @@
 //! A page tells the truth.
 
-use inbox_test_support::{Database, inbox::Session};
+use inbox_test_support::Database;
 
 use crate::{
     Console, assert_says, browser::Browser, buttons::stuck_orders, cluster, inspect_both, visible,
@@ -138,10 +138,11 @@ fn an_order_with_a_skipped_message_is_not_called_complete() {
 
 #[test]
 fn each_frequent_text_of_a_card_can_be_retried_alone() {
-    let (database, console) = console_after(
+    let (database, _) = console_after(
         "SELECT inbox_record_failure('mail', key || n, NULL, '', format('KeyError: %L', key), max_attempts => 1)
          FROM (VALUES ('sku', 3), ('price', 2), ('a', 1), ('b', 1)) AS k (key, times), generate_series(1, times) AS n",
     );
+    let console = Console::new(&database, &["--show-payloads"]);
     let browser = Browser::new();
     browser.open(&console.url("/"));
     let card = text_of(&browser, ".causes li");
@@ -161,123 +162,6 @@ fn each_frequent_text_of_a_card_can_be_retried_alone() {
         browser.wait_for("Retried 1 message.");
     });
     assert_eq!(effects, ["b1", "price1", "price2"]);
-}
-
-#[test]
-fn the_detail_of_an_error_is_a_part_of_the_payload() {
-    let (database, console) =
-        console_after("SELECT inbox_declare_sequence('shop', ordering => 'arrival')");
-    let errors = [
-        // psycopg, pgjdbc, tokio-postgres with Debug, and a handler that writes one line.
-        "violates a constraint\nDETAIL:  Failing row contains (1, Ada\nLovelace).\nTraceback (most recent call last):\n  in ship\nDETAIL:  Key (name)=(Ada) exists",
-        "ERROR: violates a constraint\n  Detail: Key (name)=(Ada Lovelace) exists.\n\tat shop.Orders.ship(Orders.java:7)",
-        r#"DbError { message: "violates a constraint", detail: Some("Key (name)=(Ada Lovelace) exists.") }"#,
-        "violates a constraint: Failing row contains (1, Ada Lovelace).",
-    ];
-    let mut session = Session::new(&database);
-    for (id, error) in ["a", "b", "c", "d"].iter().zip(errors) {
-        // The first failure goes into the history.
-        let fail = "SELECT inbox_fail('shop', $1::text, inbox_sequence('shop', $1::text), $2, payload => '')
-            FROM generate_series(1, 2)";
-        session.query(fail, &[id, &error]).unwrap();
-    }
-    let mut paths: Vec<String> = database.value(
-        "SELECT array_agg(path) FROM inbox_messages,
-             unnest(ARRAY['/messages/' || id, format('/messages/%s/error', id), '/contexts/' || sequence_instance_id]) AS path",
-    );
-    paths.push("/messages?status=dead".to_owned());
-    let browser = Browser::new();
-    browser.open(&console.url(&paths[0]));
-    let page = browser.text();
-    assert!(page.contains("in ship") && !page.contains("Ada"), "{page}");
-    let showing = Console::new(&database, &["--show-payloads"]);
-    for path in &paths {
-        let (hidden, shown) = (console.get(path).1, showing.get(path).1);
-        assert!(
-            hidden.contains("violates a constraint") && shown.contains("Lovelace"),
-            "{path}"
-        );
-        assert!(
-            !hidden.contains("Ada") && !hidden.contains("Lovelace"),
-            "{path}: {hidden}"
-        );
-    }
-    assert!(console.get(&paths[4]).1.contains("Orders.java"));
-    assert_says(
-        console.get("/messages?search=lovelace"),
-        "No messages match.",
-    );
-    assert_says(console.get("/messages?search=constraint"), "Dead letters 4");
-    database.execute("SELECT inbox_skip(id) FROM inbox_messages WHERE idempotence_id = 'a'");
-    for path in ["/", "/messages?status=skipped", &paths[0], &paths[1]] {
-        let (status, page) = console.get(path);
-        assert!(status == 200 && !page.contains("Ada"), "{path}: {page}");
-    }
-}
-
-/// Checks the whole error that the console shows without `--show-payloads`. `…` stands for a hidden part.
-fn assert_errors(cases: &[(&str, &str)]) {
-    let (database, console) = console_after("");
-    let mut session = Session::new(&database);
-    for (error, expected) in cases {
-        let fail = "SELECT inbox_record_failure('mail', md5($1), payload_text => '', error => $1)";
-        session.query(fail, &[error]).unwrap();
-        let id: i64 = database.value("SELECT max(id) FROM inbox_messages");
-        let (_, shown) = console.get(&format!("/messages/{id}/error"));
-        let shown = shown.replace("DETAIL: (hidden without --show-payloads)", "…");
-        assert_eq!(shown, *expected);
-    }
-}
-
-#[test]
-fn only_the_detail_of_an_error_is_hidden() {
-    let own = "HTTP 422 from billing. Detail: card expired\n    at ship (/app/ship.js:7:1)\nCaused by: 422";
-    let json = r#"{"status":422,"detail":"card expired"}"#;
-    assert_errors(&[
-        (own, own),
-        (json, json),
-        (
-            "duplicate\nDETAIL: Key (name)=(Ada) already exists.\n    at ship (/app/ship.js:7:1)",
-            "duplicate\n…\n    at ship (/app/ship.js:7:1)",
-        ),
-        (
-            "null\n  Detail: Failing row contains (Ada).\nCaused by: no name",
-            "null\n…\nCaused by: no name",
-        ),
-        (
-            "null\nDETAIL:  Failing row contains (Meet me.\n    at home\nCaused by: Ada, Lovelace).",
-            "null\n…",
-        ),
-    ]);
-}
-
-#[test]
-fn a_detail_is_hidden_without_its_usual_label() {
-    assert_errors(&[
-        (
-            r#"{"detail":"Key (name)=(Ada) already exists."}"#,
-            r#"{"detail":"Key (name)=…"#,
-        ),
-        (
-            "{'D': 'Key (lower(name))=(ada) already exists.'}",
-            "{'D': 'Key (lower(name))=…",
-        ),
-        ("{'D': 'Failing row contains (Ada).'}", "{'D': '…"),
-        ("nul\nDÉTAIL : La ligne contient (Ada).", "nul\n…"),
-        ("nul\n  Détail : La ligne contient (Ada).", "nul\n…"),
-        (
-            "doble\nDETALLE:  Ya existe la llave (name)=(Ada).",
-            "doble\nDETALLE:  Ya existe la llave (name)=…",
-        ),
-        (
-            "syntax\nCONTEXT:  COPY t, line 1: \"1 Ada\"",
-            "syntax\nCONTEXT:  …",
-        ),
-        (
-            "syntax\n  Where: JSON data, line 1: Ada",
-            "syntax\n  Where: …",
-        ),
-    ]);
 }
 
 #[test]

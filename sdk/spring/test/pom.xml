@@ -34,7 +34,7 @@
   <build>
     <testSourceDirectory>../src/test/java</testSourceDirectory>
     <testResources>
-      <testResource><directory>../../../tests/conformance</directory><includes><include>cloudevents.json</include></includes></testResource>
+      <testResource><directory>../../../tests/conformance</directory><includes><include>cloudevents.json</include><include>failing.sql</include></includes></testResource>
     </testResources>
     <plugins>
       <plugin><artifactId>maven-resources-plugin</artifactId><version>3.5.0</version></plugin>

@@ -22,6 +22,34 @@ SELECT inbox_skip(id, 'again', true), inbox_skip(id) FROM inbox_skipped_messages
 TABLE kept;
 ROLLBACK TO clean;
 
+-- The details of its errors go with the payload, at the first skip or at a later one.
+SELECT inbox_fail('plain', id, error => E'no such card\nDETAIL: ' || n, payload => 'p')
+FROM unnest('{a,b,c}'::text[]) AS id, generate_series(1, 2) AS n;
+SELECT inbox_skip(id, idempotence_id <> 'a') FROM inbox_messages ORDER BY id;
+UPDATE sequenced_message SET payload = NULL WHERE idempotence_id = 'c';     -- as 0.18.0 has left it
+SELECT idempotence_id, m::text ~ 'DETAIL', inbox_skip(id) FROM sequenced_message m ORDER BY id;
+SELECT last_error, jsonb_path_query_array(errors, '$[*].error'), errors -> 1 ? 'at', inbox_skip(id) FROM sequenced_message;
+ROLLBACK TO clean;
+
+-- What stays of an error. This lists the wrong ones. ../../conformance/failing.sql has the real errors of the drivers.
+SELECT error, _inbox_error_headline(error) FROM (VALUES
+    (E'\n timeout\r\n  at ship', 'timeout'),
+    ('can''t reach the bank''s POST /charges/7 -> 503 [503]', 'can''t reach the bank''s POST /charges/7 -> 503 [503]'),
+    ('card 4111 1111-1111 of ada@example.com was refused', 'card # # of # was refused'),
+    ('Post "https://bank/ada": connection refused', 'Post ...: connection refused'),
+    ('no user "Ada "the" Countess" here', 'no user ...'),
+    (E'no user "Ada" the\nCountess" here', 'no user ...'),
+    ('no user "Ada" ' || repeat('the ', 80) || 'Countess"', 'no user ...'),
+    ('cannot decode b''s Ada''', 'cannot decode b ...'),
+    ('{"holder": "Ada"}', '...'),
+    ('refused: Key (holder)=(Ada) exists', 'refused: Key ...'),
+    ('refused. Detail: Ada', 'refused. Detail: ...'),
+    ('failed: select 737 from card', 'failed: select ...'),
+    ('ERROR: division by zero (SQLSTATE 22012)', 'ERROR: division by zero (SQLSTATE 22012)'),
+    (E'ERROR: bad uuid: "a" Ada\n" (SQLSTATE 22P02)', 'ERROR: bad uuid: ... (SQLSTATE 22P02)'),
+    ('', '')) AS e (error, headline)
+WHERE (_inbox_error_headline(error), _inbox_error_headline(headline)) IS DISTINCT FROM (headline, headline);
+
 -- Wrong arguments leave the message as it is.
 SELECT dies('plain', 'a', NULL);
 SELECT state, message, detail, hint FROM error_of($$SELECT inbox_skip(row_of('plain', 'a'), 'why', NULL)$$);

@@ -5,23 +5,14 @@
 -- PostgreSQL inlines each view, so a column costs nothing unless a query evaluates it for a row. A volatile function
 -- would prevent that.
 
--- The regular expressions that hide parts of errors, and sort them into groups.
+-- How errors are shown, and the regular expressions that sort them into groups.
 , error_pattern AS NOT MATERIALIZED (
     SELECT
-        -- PostgreSQL's DETAIL quotes rows and keys, so it is a part of the payload.
-        (SELECT CASE current_setting('inbox_console.show_payloads', true)
-            WHEN 'true' THEN '$.'     -- matches nothing
-            -- It begins at a label as drivers print it, also in French. A handler's own text can have "Detail:" too, so
-            -- that of pgjdbc must begin a line, which is what ^ means after (?w).
-            ELSE $re$(?w)(?:D\S\S?TAIL ?:|^[ \t]*D\S\S?tail ?:|detail: (?:Some\(|['"`])$re$
-                -- Without a label, it begins at a row, at the values of "(name)=(Ada)", or at a quoted line of input.
-                || $re$|Failing row contains|\((?<=\)=\()|(?:COPY \S+|JSON data), line \d)$re$
-                -- A row can have line breaks, so it only ends where a stack trace of Python or Java begins.
-                || $re$(?:(?!\nTraceback \(most recent call last\)|\n\tat [[:alnum:]_.$/]+\($re$
-                -- A value could more easily look like Node's stack or a cause. These must follow the end of a DETAIL.
-                || $re$|\n(?<=(?:[)"]|exists)\.["'`}]*\n)(?: +at |Caused by: )).)*$re$
-        END) AS detail,
-        'DETAIL: (hidden without --show-payloads)' AS hidden,
+        -- An error can quote the payload. Unless this is true, no query may show or search more than its headline.
+        (SELECT current_setting('inbox_console.show_payloads', true) = 'true') IS TRUE AS shows_values,
+
+        -- The path before an error's class, and all of our own class Permanent. They would push its text out of sight.
+        $re$^(?:[\w.]+[.$])?Permanent: |(^|\()(?:[a-z_]\w*\.)+(?=[A-Z][\w$]*(?:[:)]|$))$re$ AS module_path,
 
         -- The parts of an error that look like values, but tell causes apart: a 503 is retried, and a 422 is not.
         -- A short number after a word like "status".
@@ -65,8 +56,10 @@ message AS NOT MATERIALIZED (
             SELECT split_part(t.message_type, ' (sent to ', 1) FROM sequence_message_type t
             WHERE t.message_type LIKE '% (sent to %')) THEN m.name END AS sharer,
 
-        -- The start of its error. No query may show or search more of it without hiding the detail too.
-        regexp_replace(left(m.last_error, 500), p.detail, p.hidden, 'g') AS last_error,
+        -- The start of its error, or its headline.
+        regexp_replace(
+            CASE WHEN p.shows_values THEN left(m.last_error, 500) ELSE _inbox_error_headline(m.last_error) END,
+            p.module_path, '\1', 'g') AS last_error,
 
         CASE WHEN m.leased_until IS NULL THEN m.status ELSE 'leased' END AS shown_status,
 
@@ -120,5 +113,7 @@ message AS NOT MATERIALIZED (
                 ELSE 'Only operators can read the error'
             END AS no_error) AS d,
     LATERAL (
-        SELECT coalesce(nullif(regexp_replace(split_part(ltrim(left(m.last_error, 300), E' \r\n'), E'\n', 1),
-            p.detail, p.hidden), ''), d.no_error) AS error_line) AS e)
+        SELECT coalesce(nullif(regexp_replace(CASE
+            WHEN p.shows_values THEN split_part(ltrim(left(m.last_error, 300), E' \r\n'), E'\n', 1)
+            ELSE _inbox_error_headline(m.last_error)
+        END, p.module_path, '\1', 'g'), ''), d.no_error) AS error_line) AS e)

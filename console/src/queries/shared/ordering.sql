@@ -83,6 +83,64 @@ claimed_predecessor AS NOT MATERIALIZED (
         WHERE r.state IN ('WAITING', 'FAILED')
         GROUP BY r.sequence_instance_id, r.message_type, r.state, r.rejected_because) AS sample),
 
+-- What the contexts with conditions wait for: types, or with keepOrder messages. Messages of one type wait for the
+-- same, so one of them is enough.
+awaited AS NOT MATERIALIZED (
+    SELECT w.instance, c.cause
+    FROM (
+        SELECT r.sequence_instance_id AS instance, r.message_type, min(r.id) AS id FROM sequenced_message r
+        WHERE r.state = 'WAITING' GROUP BY 1, 2) AS w
+    JOIN sequence_message_type t USING (message_type)
+    JOIN sequence_type s ON s.name = t.sequence_name
+    -- `waits_for` is slow, and needless if a message can only wait for one type.
+    CROSS JOIN LATERAL (
+        SELECT CASE
+            WHEN cardinality(t.predecessors) = 1 AND s.options = '{}'
+                THEN ARRAY[split_part(t.predecessors[1], ' (sent to ', 1)]
+            ELSE (SELECT m.waits_for FROM inbox_messages m WHERE m.id = w.id)
+        END AS causes OFFSET 0) AS k
+    CROSS JOIN unnest(k.causes) AS c (cause)
+    -- It also lists the alternatives of a predecessor that has passed. `unmet` has the parts of the condition that do
+    -- not hold, and `proof` is as above.
+    WHERE c.cause ^@ 'message ' OR t.release_condition::text NOT LIKE '%"or"%' OR c.cause IN (
+        WITH RECURSIVE unmet (part) AS (
+            SELECT t.release_condition
+            UNION
+            SELECT e.part FROM unmet u, jsonb_array_elements(coalesce(u.part -> 'and', u.part -> 'or')) AS e (part)
+            WHERE NOT EXISTS (
+                WITH RECURSIVE proof (goals) AS (
+                    SELECT jsonb_build_array(e.part)
+                    UNION
+                    SELECT step.goals || (p.goals - 0)
+                    FROM proof p CROSS JOIN LATERAL (
+                        SELECT p.goals -> 0 -> 'and' WHERE p.goals -> 0 ? 'and'
+                        UNION ALL SELECT jsonb_build_array(jsonb_array_elements(p.goals -> 0 -> 'or'))
+                        UNION ALL SELECT '[]'
+                        WHERE split_part(p.goals -> 0 ->> 'predecessor', ' (sent to ', 1) <> ALL (k.causes))
+                        AS step (goals))
+                SELECT FROM proof WHERE goals = '[]'))
+        SELECT split_part(part ->> 'predecessor', ' (sent to ', 1) FROM unmet)),
+
+-- The failed messages that the waiting messages of their context wait for.
+blocking_failure AS NOT MATERIALIZED (
+    SELECT i.id AS instance, f.id
+    FROM sequence_instance i
+    JOIN sequence_type s USING (name)
+    CROSS JOIN LATERAL (
+        SELECT f.id FROM sequenced_message f
+        WHERE f.sequence_instance_id = i.id AND f.state = 'FAILED' AND NOT f.rejected
+          AND (f.next_attempt_at IS NOT NULL OR s.on_failure = 'block')
+          AND CASE s.ordering
+              WHEN 'position' THEN f.position = i.next_position
+              WHEN 'arrival' THEN f.position = (
+                  SELECT min(o.position) FROM sequenced_message o
+                  WHERE o.sequence_instance_id = i.id AND (o.state = 'READY'
+                      OR o.state = 'FAILED' AND (o.next_attempt_at IS NOT NULL OR s.on_failure = 'block')))
+              ELSE ARRAY[split_part(f.message_type, ' (sent to ', 1), 'message ' || f.id]
+                  && ARRAY(SELECT a.cause FROM awaited a WHERE a.instance = i.id)
+          END
+        OFFSET 0) AS f),
+
 -- The contexts with waiting messages. The cause is `gap`, `failure`, `missing` for a predecessor that has not arrived,
 -- `claimed` for one that was only claimed, or NULL for a mere backlog.
 waiting_context AS NOT MATERIALIZED (
@@ -93,7 +151,8 @@ waiting_context AS NOT MATERIALIZED (
                 WHERE r.sequence_instance_id = i.id AND r.position = i.next_position AND NOT r.rejected
                   AND r.state IN ('INCOMING', 'WAITING', 'READY', 'FAILED')) THEN 'gap'
             WHEN l.moves THEN NULL
-            WHEN l.has_retry OR l.has_failed AND s.on_failure = 'block' THEN 'failure'
+            WHEN l.has_failed AND EXISTS (SELECT FROM blocking_failure b WHERE b.instance = i.id OFFSET 0)
+                THEN 'failure'
             WHEN EXISTS (SELECT FROM claim c WHERE c.sequence_instance_id = i.id AND c.is_only_claimed OFFSET 0)
                 AND EXISTS (SELECT FROM claimed_predecessor p WHERE p.sequence_instance_id = i.id OFFSET 0)
                 THEN 'claimed'
@@ -103,10 +162,8 @@ waiting_context AS NOT MATERIALIZED (
         SELECT r.sequence_instance_id AS id, count(*) FILTER (WHERE r.state IN ('WAITING', 'INCOMING')) AS waiting,
             min(r.state_changed_at) FILTER (WHERE r.state = 'WAITING') AS since,
             bool_or(r.state = 'READY') OR bool_or(r.state = 'INCOMING') AND NOT bool_or(r.state = 'FAILED') AS moves,
-            bool_or(r.state = 'FAILED' AND NOT r.rejected) AS has_failed,
-            bool_or(r.state = 'FAILED' AND r.next_attempt_at IS NOT NULL) AS has_retry
+            bool_or(r.state = 'FAILED' AND NOT r.rejected) AS has_failed
         FROM sequenced_message r
         GROUP BY 1 HAVING bool_or(r.state = 'WAITING')) AS l
     JOIN sequence_instance i USING (id)
-    JOIN sequence_type s USING (name)
     OFFSET 0)

@@ -1,6 +1,7 @@
 // The five ORMs. The compiler checks that each handler gets its ORM's own type of transaction.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { PrismaPg } from "@prisma/adapter-pg";
@@ -34,6 +35,9 @@ const createPrismaClient = (pool: pg.Pool) => new PrismaClient({ adapter: new Pr
 const dataSource = await new DataSource({ type: "postgres", url: connectionString, entities: [Entry] }).initialize();
 const knex = createKnex({ client: "pg", connection: connectionString });
 after(() => Promise.all([dataSource.destroy(), knex.destroy()]));
+
+await pool.query(readFileSync("../../../../tests/conformance/failing.sql", "utf8"));
+await pool.query("ALTER TABLE ledger ADD CHECK (is_acceptable(message_id))");
 
 type Within = NonNullable<NonNullable<Parameters<Consumer["put"]>[1]>["within"]>;
 type DrizzleTransaction = Parameters<Parameters<ReturnType<typeof createDrizzle>["transaction"]>[0]>[0];
@@ -101,7 +105,20 @@ function typed<Tx>(tx: Tx, ..._missing: 0 extends 1 & Tx ? [never] : [Tx] extend
   return tx;
 }
 
+function testHeadlines<Tx>(name: string, { wrap, insert, raw }: Pick<Orm<Tx>, "wrap" | "insert" | "raw">): void {
+  test(`${name}: the headline of an error, which the console shows, has no value of the statement`, async () => {
+    for (const { id, statement, value } of (await pool.query("TABLE failing")).rows) {
+      await billing(wrap(async (tx) => (statement ? raw(tx, statement) : insert(tx, value)))).process({ id });
+    }
+    assert.deepEqual(await column("SELECT wrong_headlines('inbox')"), [""]);
+  });
+}
+
+testHeadlines<pg.PoolClient>("pg", { wrap: (handle) => handle, insert: (db, id) => book(db, { id }), raw: (db, text) => db.query(text) });
+
 function testOrm<Tx extends Within>(name: string, { wrap, wrapBulk, transact, nest, insert, raw }: Orm<Tx>): void {
+  testHeadlines(name, { wrap, insert, raw });
+
   test(`${name}: concurrent handlers each write in their message's transaction`, async () => {
     const consumer = billing(wrap(async (tx, { id, attempts }) => {
       await insert(tx, `${id} at attempt ${attempts}`);
