@@ -63,6 +63,7 @@ fn each_call_ends_without_an_error() {
             "SELECT inbox_pause('orders')",
             "SELECT CASE $n % 2 WHEN 0 THEN inbox_pause('orders') ELSE inbox_resume('orders') END",
             "CALL inbox_run_housekeeping()",
+            "CALL inbox_retry_all('billing')",
             "SELECT count(inbox_retry(id)) FROM (SELECT id FROM inbox_messages WHERE status = 'dead' ORDER BY id) AS m",
             "SELECT count(inbox_skip(id)) FROM (SELECT id FROM inbox_messages WHERE status = 'dead' ORDER BY id) AS m",
             "SELECT count(inbox_skip_gap(id)) FROM (SELECT id FROM sequence_instance ORDER BY id) AS i",
