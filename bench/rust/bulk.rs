@@ -10,7 +10,7 @@ use sequential_inbox_client::{HandlerError, Inbox, Message, Permanent};
 use sqlx::{Connection, PgConnection};
 
 use super::{bulk_handler::reserve_all, main};
-use crate::{by_hand, connect, fail_sometimes, is_chosen, serve};
+use crate::{acquire, by_hand, connect, fail_sometimes, is_chosen, serve};
 
 // As in the guide's service.
 const CONCURRENCY: usize = 4;
@@ -37,7 +37,7 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
             serve(orders.concurrency(CONCURRENCY), async |_| Ok(())).await
         }
         "by-hand" => {
-            by_hand::receive(&pool, LANES, LIST_SIZE, |db, it| {
+            by_hand::receive(acquire(&pool, LANES).await?, LIST_SIZE, |db, it| {
                 Box::pin(claim_and_handle(db, it))
             })
             .await

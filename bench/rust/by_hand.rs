@@ -1,4 +1,4 @@
-//! The Kafka loop of the hand-written inboxes. They have no retries and no dead letters, and end at the first error.
+//! The Kafka loop of the hand-written inboxes, and of `Key::process`. It has no retries, and ends at the first error.
 //!
 //! Like the client's loop, it reads on while earlier messages run. A record's key chooses one of several *lanes*, which
 //! keeps the order of each key. A lane is a task with a connection of its own, and runs whatever has gathered for it.
@@ -16,25 +16,26 @@ use rdkafka::{
     message::{Headers, Message as _, OwnedMessage},
 };
 use sequential_inbox_client::Message;
-use sqlx::{PgConnection, PgPool};
 use tokio::{sync::mpsc, task::JoinSet};
 
 /// As in the client's loop.
 const MOST_UNFINISHED: usize = 5000;
+const MOST_BYTES: usize = 64 << 20;
 const POLL_SIZE: usize = 500;
 
+pub(crate) const CLAIM: &str = "INSERT INTO seen VALUES ('orders', $1) ON CONFLICT DO NOTHING";
+
 /// Runs one transaction.
-pub(crate) type Process =
-    for<'t> fn(&'t mut PgConnection, Vec<Message<'t>>) -> BoxFuture<'t, anyhow::Result<()>>;
+pub(crate) type Process<C> =
+    for<'t> fn(&'t mut C, Vec<Message<'t>>) -> BoxFuture<'t, anyhow::Result<()>>;
 
 /// Each lane passes up to `list_size` messages at once to `process`.
-pub(crate) async fn receive(
-    pool: &PgPool,
-    lanes: usize,
+pub(crate) async fn receive<C: Send + 'static>(
+    connections: Vec<C>,
     list_size: usize,
-    process: Process,
+    process: Process<C>,
 ) -> anyhow::Result<()> {
-    let topic = env::var("TOPIC")?;
+    let (topic, lanes) = (env::var("TOPIC")?, connections.len());
     let kafka: StreamConsumer = crate::config()?
         .set("auto.offset.reset", "earliest")
         .set("enable.auto.offset.store", "false")
@@ -43,10 +44,10 @@ pub(crate) async fn receive(
 
     let (report, mut finished) = mpsc::unbounded_channel();
     let (mut tasks, mut senders) = (JoinSet::new(), Vec::new());
-    for _ in 0..lanes {
+    for connection in connections {
         let (sender, records) = mpsc::unbounded_channel();
         tasks.spawn(run_lane(
-            pool.clone(),
+            connection,
             records,
             list_size,
             process,
@@ -59,7 +60,7 @@ pub(crate) async fn receive(
     let mut polls = kafka.stream().ready_chunks(POLL_SIZE);
     loop {
         tokio::select! {
-            Some(poll) = polls.next(), if unfinished.count < MOST_UNFINISHED => for record in poll {
+            Some(poll) = polls.next(), if unfinished.has_room() => for record in poll {
                 let record = record?.detach();
                 unfinished.add(&record);
                 senders[hasher.hash_one(record.key()) as usize % lanes].send(record)?;
@@ -73,14 +74,14 @@ pub(crate) async fn receive(
     }
 }
 
-async fn run_lane(
-    pool: PgPool,
+async fn run_lane<C>(
+    mut connection: C,
     mut records: mpsc::UnboundedReceiver<OwnedMessage>,
     list_size: usize,
-    process: Process,
+    process: Process<C>,
     report: mpsc::UnboundedSender<Vec<OwnedMessage>>,
 ) -> anyhow::Result<()> {
-    let (mut connection, mut list) = (pool.acquire().await?, Vec::new());
+    let mut list = Vec::new();
     while records.recv_many(&mut list, list_size).await > 0 {
         process(&mut connection, list.iter().map(read).collect()).await?;
         report.send(std::mem::take(&mut list))?;
@@ -91,16 +92,22 @@ async fn run_lane(
 #[derive(Default)]
 struct Unfinished {
     count: usize,
+    bytes: usize,
     /// For each partition, the offsets of the unfinished records, and that of the last record that was read.
     partitions: HashMap<i32, (BTreeSet<i64>, i64)>,
 }
 
 impl Unfinished {
+    fn has_room(&self) -> bool {
+        self.count < MOST_UNFINISHED && self.bytes < MOST_BYTES
+    }
+
     fn add(&mut self, record: &OwnedMessage) {
         let (offsets, last) = self.partitions.entry(record.partition()).or_default();
         offsets.insert(record.offset());
         *last = record.offset();
         self.count += 1;
+        self.bytes += record.payload().map_or(0, <[u8]>::len);
     }
 
     /// Returns, for each partition of these records, the offset up to which all are finished.
@@ -109,6 +116,7 @@ impl Unfinished {
         let finish_one = |record: &OwnedMessage| {
             let (offsets, last) = self.partitions.entry(record.partition()).or_default();
             offsets.remove(&record.offset());
+            self.bytes -= record.payload().map_or(0, <[u8]>::len);
             (
                 record.partition(),
                 offsets.first().map_or(*last, |it| it - 1),

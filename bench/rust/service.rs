@@ -1,17 +1,21 @@
 //! The Rust services of ../src/program.rs. `simple` and `bulk` are those of docs/rust.md as printed, and a second argument
 //! chooses a variant with the same handler. In those that fail or are slow, a third one says how rarely.
+//! `tokio-postgres` and `postgres` have the simple handler for those drivers.
 
 mod by_hand;
+mod drivers;
 
 use std::{env, future, sync::LazyLock, time::Duration};
 
 use anyhow::{bail, ensure};
+use futures_util::future::try_join_all;
 use sequential_inbox_client::{
     HandlerError, Message,
-    consumer::Consumer,
+    consumer::{Consumer, Pool},
+    inbox::{Handled, Key},
     kafka::{ClientConfig, Kafka},
 };
-use sqlx::{PgPool, postgres::PgPoolOptions};
+use sqlx::{PgPool, Postgres, pool::PoolConnection, postgres::PgPoolOptions};
 
 // The variants are children of their guide's module, so that they can use its private items.
 #[path = "."]
@@ -31,6 +35,20 @@ async fn connect() -> anyhow::Result<PgPool> {
     Ok(options.connect(&env::var("DATABASE_URL")?).await?)
 }
 
+async fn acquire(pool: &PgPool, count: usize) -> sqlx::Result<Vec<PoolConnection<Postgres>>> {
+    try_join_all((0..count).map(|_| pool.acquire())).await
+}
+
+/// The consumer's name is among those of the aged inbox.
+fn key_of<'m>(message: &'m Message<'_>) -> Key<'m> {
+    Key::new("plain", &message.id).in_schema("inbox")
+}
+
+fn require_processed(handled: Handled) -> anyhow::Result<()> {
+    ensure!(matches!(handled, Handled::Processed), "{handled:?}");
+    Ok(())
+}
+
 fn config() -> anyhow::Result<ClientConfig> {
     let mut config = ClientConfig::new();
     config
@@ -41,7 +59,7 @@ fn config() -> anyhow::Result<ClientConfig> {
 
 /// Runs the guide's call. The backoff is short, so that a sample includes the retries.
 async fn serve(
-    orders: Consumer<PgPool>,
+    orders: Consumer<impl Pool>,
     identify: impl AsyncFn(&mut Message<'_>) -> Result<(), HandlerError> + Clone,
 ) -> anyhow::Result<()> {
     let orders = orders
@@ -77,6 +95,8 @@ fn main() -> anyhow::Result<()> {
     match handler.as_deref() {
         Some("simple") => simple_guide::simple::run(variant.as_deref()),
         Some("bulk") => bulk_guide::bulk::run(variant.as_deref()),
-        _ => bail!("expected `simple` or `bulk`"),
+        Some("tokio-postgres") => drivers::run_async(&variant.unwrap_or_default()),
+        Some("postgres") => drivers::run_blocking(&variant.unwrap_or_default()),
+        _ => bail!("expected `simple`, `bulk`, `tokio-postgres` or `postgres`"),
     }
 }

@@ -5,7 +5,11 @@ use sequential_inbox_client::{Inbox, Message};
 use sqlx::{Connection, PgConnection};
 
 use super::{handler::reserve, main};
-use crate::{by_hand, connect, fail_sometimes, serve};
+use crate::{
+    acquire,
+    by_hand::{self, CLAIM},
+    connect, fail_sometimes, key_of, require_processed, serve,
+};
 
 // As in the guide's service.
 const CONCURRENCY: usize = 16;
@@ -23,11 +27,17 @@ async fn run_variant(variant: &str) -> anyhow::Result<()> {
         "failing" => inbox
             .consumer("orders", reserve_or_fail, ())
             .concurrency(CONCURRENCY),
+        "batches" => inbox
+            .consumer("orders", reserve, ())
+            .concurrency(CONCURRENCY)
+            .batch_size(50),
         "by-hand" => {
-            return by_hand::receive(&pool, CONCURRENCY, 1, |db, it| {
-                Box::pin(claim_and_handle(db, it))
-            })
-            .await;
+            let lanes = acquire(&pool, CONCURRENCY).await?;
+            return by_hand::receive(lanes, 1, |db, it| Box::pin(claim_and_handle(db, it))).await;
+        }
+        "key" => {
+            let lanes = acquire(&pool, CONCURRENCY).await?;
+            return by_hand::receive(lanes, 1, |db, it| Box::pin(claim_with_key(db, it))).await;
         }
         _ => bail!("unknown variant: {variant}"),
     };
@@ -43,8 +53,19 @@ async fn reserve_or_fail(
     fail_sometimes(message)
 }
 
+async fn claim_with_key(db: &mut PgConnection, messages: Vec<Message<'_>>) -> anyhow::Result<()> {
+    for message in &messages {
+        let work = async |db: &mut PgConnection| Ok(reserve(db, message, ()).await?);
+        require_processed(
+            key_of(message)
+                .process(db.begin().await?, message, work)
+                .await?,
+        )?;
+    }
+    Ok(())
+}
+
 async fn claim_and_handle(db: &mut PgConnection, messages: Vec<Message<'_>>) -> anyhow::Result<()> {
-    const CLAIM: &str = "INSERT INTO seen VALUES ('orders', $1) ON CONFLICT DO NOTHING";
     for message in &messages {
         let mut transaction = db.begin().await?;
         let claim = sqlx::query(CLAIM).bind(&*message.id);

@@ -18,8 +18,8 @@ pub(crate) const DATABASE: &str = "aged";
 pub(crate) const EDITIONS: [(&str, &str); 2] =
     [("`inbox.sql`", INBOX_SQL), ("extension", EXTENSION)];
 
-/// The claim names of the streams.
-const NAMES: [&str; 3] = ["\u{1}batches", "\u{1}orders", "\u{1}single"];
+/// The claim names of the streams, and that of `Key::process`.
+const NAMES: [&str; 4] = ["\u{1}batches", "\u{1}orders", "\u{1}single", "plain"];
 
 const UPDATE: &str = "ALTER EXTENSION sequential_inbox UPDATE";
 

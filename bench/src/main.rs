@@ -4,6 +4,7 @@
 mod aged;
 mod aging;
 mod bulk;
+mod calls;
 mod compare;
 mod conditions;
 mod document;
@@ -47,6 +48,14 @@ struct Options {
     #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(6..=86_400))]
     duration: u64,
 
+    /// The most rounds in which the sides take turns. The benchmarks with Kafka have at most 3
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+
+    /// How long `calls` and `guides` time a service in a backlog
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=10))]
+    sample: u64,
+
     /// Check that everything runs. The figures mean little
     #[arg(long)]
     quick: bool,
@@ -68,8 +77,12 @@ const SEPARATE: [(&str, Benchmark); 4] = [
 ];
 
 /// These share a server, so that the inbox is aged once. The last one changes its runs.
-const AGED: [(&str, Benchmark); 6] = [
+const AGED: [(&str, Benchmark); 10] = [
     ("aged", aged::lookups),
+    ("calls/extension", calls::with_extension),
+    ("calls/sql", calls::with_inbox_sql),
+    ("calls/aged", calls::in_aged_inbox),
+    ("calls/large", calls::with_large_payloads),
     ("guides", guides::tables),
     ("guides/bulk", bulk::table),
     ("guides/conditions", conditions::table),
@@ -81,14 +94,16 @@ fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     let names = Vec::from_iter(SEPARATE.iter().chain(&AGED).map(|(name, _)| *name));
     let chosen = Vec::from_iter(options.only.iter().map(String::as_str));
+    let whole = |name: &'static str| name.split_once('/').map_or(name, |it| it.0);
     ensure!(
-        chosen.iter().all(|name| names.contains(name)),
+        chosen
+            .iter()
+            .all(|name| names.iter().any(|it| [*it, whole(it)].contains(name))),
         "choose from: {}",
         names.join(", ")
     );
-    let is_chosen = |(name, _): &&(&str, Benchmark)| {
-        let whole = name.split_once('/').map_or(*name, |it| it.0);
-        chosen.is_empty() || chosen.contains(name) || chosen.contains(&whole)
+    let is_chosen = |(name, _): &&(&'static str, Benchmark)| {
+        chosen.is_empty() || chosen.contains(name) || chosen.contains(&whole(name))
     };
     let measure = |server: &Server, (name, run): &(&'static str, Benchmark)| {
         let figures = run(server).context(*name)?;

@@ -1,4 +1,4 @@
-//! Starts the services of the Rust, Python and Node guides, and the variants in ../rust.
+//! Starts the services of the Rust, Python and Node guides, the variants in ../rust, and ../go.
 
 use std::{
     env, fs,
@@ -29,6 +29,10 @@ pub(crate) enum Program {
     TimedConditions,
     /// Rust with a concurrency of 1.
     Serial,
+    /// Rust, with these two arguments of ../rust/service.rs.
+    Variant(&'static str, &'static str),
+    /// Go, with this argument of ../go/bench.go.
+    Go(&'static str),
 }
 
 /// Each guide has a service with either handler.
@@ -53,6 +57,26 @@ pub(crate) fn build_packages() -> anyhow::Result<()> {
         let status = Command::new(script).arg("build").status().context(script)?;
         ensure!(status.success(), "{script} has failed");
     }
+    Ok(())
+}
+
+/// Returns the folder of the Go program.
+fn go_folder() -> anyhow::Result<PathBuf> {
+    Ok(env::current_exe()?.with_file_name("../examples/bench-go"))
+}
+
+/// Builds the Go example, with ../go/bench.go instead of its main.go.
+pub(crate) fn build_go() -> anyhow::Result<()> {
+    let folder = go_folder()?;
+    fs::create_dir_all(&folder)?;
+    for name in ["go.mod", "go.sum", "consumer.go"] {
+        fs::copy(Path::new("examples/go").join(name), folder.join(name))?;
+    }
+    fs::copy("bench/go/bench.go", folder.join("bench.go"))?;
+    let mut command = Command::new("go");
+    command.args(["build", "-buildvcs=false", "-o", "service"]);
+    let status = command.env("CGO_ENABLED", "0").current_dir(folder).status();
+    ensure!(status.context("go")?.success(), "go build has failed");
     Ok(())
 }
 
@@ -89,6 +113,8 @@ impl Program {
             Self::Conditions => command.arg(rust).args([handler.name(), "conditions"]),
             Self::TimedConditions => command.arg(rust).args([handler.name(), "timed-conditions"]),
             Self::Serial => command.arg(rust).args([handler.name(), "serial"]),
+            Self::Variant(service, variant) => command.arg(rust).args([service, variant]),
+            Self::Go(variant) => command.arg(go_folder()?.join("service")).arg(variant),
             Self::Python => {
                 let guide = copy_guide("python", handler, &examples.join("python"))?;
                 command.args([examples.join("python/bin/python"), guide.join("service.py")])
@@ -102,6 +128,7 @@ impl Program {
             .env("DATABASE_URL", database_url)
             .env("BROKERS", &topic.brokers)
             .env("TOPIC", &topic.name)
+            .env("PAYLOAD_BYTES", topic.payload_bytes.to_string())
             .env("GROUP", new_id());
         Ok(Running(command.spawn()?))
     }

@@ -18,6 +18,8 @@ pub(crate) struct Server {
     /// How many ids the aged inbox has.
     pub(crate) ids: i64,
     pub(crate) rounds: usize,
+    /// How long a service of the guides, or a call, is timed in a backlog.
+    pub(crate) sample: Duration,
     /// How long the sustained load lasts.
     pub(crate) duration: Duration,
 }
@@ -48,7 +50,12 @@ impl Server {
             is_quick: options.quick,
             millions: options.millions.clone(),
             ids,
-            rounds: if options.quick { 1 } else { 9 },
+            rounds: if options.quick {
+                1
+            } else {
+                options.rounds.into()
+            },
+            sample: Duration::from_secs(if options.quick { 1 } else { options.sample }),
             duration: Duration::from_secs(options.duration),
         })
     }

@@ -24,12 +24,15 @@ const PARTITIONS: i32 = 12;
 const KEYS: usize = 10_000;
 /// With release conditions, the messages of an order are so many records apart.
 const OPEN_ORDERS: usize = 1000;
+/// The producer refuses a record while it holds 1 GB.
+const QUEUE_BYTES: usize = 500_000_000;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
 pub(crate) struct Topic {
     pub(crate) brokers: String,
     pub(crate) name: String,
     pub(crate) has_late_records: bool,
+    pub(crate) payload_bytes: usize,
     producer: ThreadedProducer<DefaultProducerContext>,
     /// How many records each key has.
     counts: Vec<usize>,
@@ -40,6 +43,14 @@ pub(crate) struct Topic {
 impl Topic {
     /// Creates a topic with so many records.
     pub(crate) fn create(broker: &Kafka, records: usize) -> anyhow::Result<Self> {
+        Self::with_payloads(broker, records, PAYLOAD_BYTES)
+    }
+
+    pub(crate) fn with_payloads(
+        broker: &Kafka,
+        records: usize,
+        payload_bytes: usize,
+    ) -> anyhow::Result<Self> {
         let (brokers, name) = (broker.address(), new_id());
         let mut settings = ClientConfig::new();
         let admin: AdminClient<_> = settings.set("bootstrap.servers", &brokers).create()?;
@@ -58,12 +69,17 @@ impl Topic {
             brokers,
             name,
             has_late_records: false,
+            payload_bytes,
             producer,
             counts: vec![0; KEYS],
             planned: VecDeque::new(),
         };
-        (0..records).try_for_each(|_| topic.send(SystemTime::now()))?;
-        topic.producer.flush(PATIENCE)?;
+        for sent in 1..=records {
+            topic.send(SystemTime::now())?;
+            if sent == records || sent.is_multiple_of(QUEUE_BYTES / payload_bytes) {
+                topic.producer.flush(PATIENCE)?;
+            }
+        }
         Ok(topic)
     }
 
@@ -131,8 +147,8 @@ impl Topic {
             key: "id",
             value: Some(id),
         });
-        let item = format!(r#"{{"sku": {}}}"#, fastrand::usize(..PRODUCTS));
-        let payload = format!("{item:PAYLOAD_BYTES$}");
+        let mut payload = format!(r#"{{"sku": {}}}"#, fastrand::usize(..PRODUCTS)).into_bytes();
+        payload.resize(self.payload_bytes, b' ');
         let record = BaseRecord::to(&self.name).key(key).payload(&payload);
         let sent = self.producer.send(record.headers(headers));
         Ok(sent.map_err(|(error, _)| error)?)

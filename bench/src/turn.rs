@@ -18,8 +18,7 @@ use crate::{
 };
 
 /// Meanwhile the pool fills, and each connection plans its statements.
-const WARM_UP: Duration = Duration::from_secs(2);
-const RATE_SAMPLE: Duration = Duration::from_secs(10);
+pub(crate) const WARM_UP: Duration = Duration::from_secs(2);
 /// In samples of a few seconds, the p95 varies by a factor of ten.
 const LATENCY_SAMPLE: Duration = Duration::from_secs(60);
 const MEMORY_SAMPLE: Duration = Duration::from_secs(20);
@@ -85,6 +84,7 @@ impl<'a> Stage<'a> {
             service,
             should_fail: matches!(program, Program::Failing(_) | Program::Hinting(_)),
             should_wait: topic.has_late_records,
+            sample: self.server.sample,
             is_quick: self.server.is_quick,
         })
     }
@@ -96,13 +96,14 @@ pub(crate) struct Turn {
     service: Running,
     should_fail: bool,
     should_wait: bool,
+    sample: Duration,
     is_quick: bool,
 }
 
 impl Turn {
     /// Returns the messages a second, in a backlog of this size.
     pub(crate) fn rate(mut self, backlog: usize) -> anyhow::Result<f64> {
-        let (begin, length) = (SystemTime::now() + WARM_UP, self.length(RATE_SAMPLE));
+        let (begin, length) = (SystemTime::now() + WARM_UP, self.sample);
         thread::sleep(WARM_UP + length);
         self.end()?;
         let effects = self.session.number("SELECT count(*) FROM reservation")?;

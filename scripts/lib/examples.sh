@@ -18,24 +18,24 @@ build_java() {
         examples/java/Consumer.java "$drivers"/{Autocommit,Driver}.java
 }
 
-# Prints the folder of the Go example's driver, which replaces its main.go.
-prepare_go_driver() {
-    local folder=$EXAMPLES_BUILD/go
+# prepare_go NAME FILE: prints the folder of a copy of the Go example, in which FILE replaces main.go.
+prepare_go() {
+    local folder=$EXAMPLES_BUILD/$1
     mkdir -p "$folder"
-    cp examples/go/{go.mod,go.sum,consumer.go} "$drivers/driver.go" "$folder"
+    cp examples/go/{go.mod,go.sum,consumer.go} "$2" "$folder"
     say "$folder"
 }
 
 build_go() {
     need go
     CGO_ENABLED=0 go -C examples/go build -buildvcs=false -o "$EXAMPLES_BUILD/go/example"
-    CGO_ENABLED=0 go -C "$(prepare_go_driver)" build -buildvcs=false -o driver
+    CGO_ENABLED=0 go -C "$(prepare_go go "$drivers/driver.go")" build -buildvcs=false -o driver
 }
 
 lint_go() {
     local folder changes
     need go
-    for folder in examples/go "$(prepare_go_driver)"; do
+    for folder in examples/go "$(prepare_go go "$drivers/driver.go")" "$(prepare_go bench-go bench/go/bench.go)"; do
         changes=$("$(go env GOROOT)/bin/gofmt" -d "$folder") && [ -z "$changes" ] || fail "run gofmt: $changes"
         CGO_ENABLED=0 go -C "$folder" vet
     done
