@@ -6,7 +6,7 @@ import sequentialinbox.internal.inbox.OffsetCalls;
 
 /** Knows where in a broker a message comes from, and decides whether it may run. */
 public interface Source {
-    /** @param whenFinished to be run once the inbox has committed all deliveries */
+    /** The deliveries that may go on, and what to run once the inbox has committed all of them. */
     record Admitted(List<Delivery> deliveries, Runnable whenFinished) {}
 
     /**

@@ -114,7 +114,8 @@ final class CloudEventsJson {
         var attributes = new HashMap<String, String>();
         members.forEach((name, value) -> {
             if (value.isNull() || name.equals("data") || name.equals("data_base64")) return;
-            if (CloudEventsReader.REQUIRED.contains(name) && !value.isString()) throw refusal("the attribute " + name + " is no string");
+            var isRequired = CloudEventsReader.REQUIRED.contains(name);
+            if (isRequired && !value.isString()) throw refusal("the attribute " + name + " is no string");
             if (!value.kind.isScalarValue()) throw refusal("the attribute " + name + " is an object or an array");
             attributes.put(name, value.text);
         });

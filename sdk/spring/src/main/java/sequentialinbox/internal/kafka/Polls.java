@@ -3,7 +3,6 @@ package sequentialinbox.internal.kafka;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Function;
 import sequentialinbox.Inbox.Message;
 import sequentialinbox.internal.inbox.OffsetCalls.Origin;
 
@@ -13,7 +12,7 @@ import sequentialinbox.internal.inbox.OffsetCalls.Origin;
  * in another thread.
  */
 final class Polls {
-    /** @param origins by the array of each record's value, which equals only itself, and by the record's name */
+    /** The keys of the origins are each record's name, and the array of its value, which equals only itself. */
     private record Poll(Reading reading, Map<Object, Origin> origins, Origin current) {
         Origin find(Message message) {
             var byPayload = origins.get(message.payload());
@@ -21,7 +20,7 @@ final class Polls {
         }
     }
 
-    /** @param origins one for each message; null for a message that is from none of the reading's records */
+    /** It has one origin for each message, which is null if the message is from none of the reading's records. */
     record Found(Reading reading, List<Origin> origins) {}
 
     private static final Map<Thread, Poll> ALL = new ConcurrentHashMap<>();
@@ -45,8 +44,8 @@ final class Polls {
     static Found inThisThread(List<Message> messages) {
         var poll = ALL.get(Thread.currentThread());
         if (poll == null) return null;
-        Function<Message, Origin> find = it -> poll.find(it) instanceof Origin origin ? origin : poll.current;
-        return new Found(poll.reading, messages.stream().map(find).toList());
+        var origins = messages.stream().map(poll::find).map(it -> it == null ? poll.current : it).toList();
+        return new Found(poll.reading, origins);
     }
 
     /** Returns null unless a listener in another thread is working on the first message's record. */
