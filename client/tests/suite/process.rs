@@ -427,3 +427,34 @@ fn a_text_that_the_database_cannot_encode_is_escaped() {
         .unwrap();
     assert_eq!(row.get::<_, &str>(0), r"5 \u{20ac}");
 }
+
+/// The console shows that headline. These drivers never put a parameter into an error, so a literal stands for it.
+#[test]
+fn the_headline_of_an_error_has_no_value_of_the_statement() {
+    let setup = concat!(
+        include_str!("../../../tests/conformance/failing.sql"),
+        "ALTER TABLE ledger ADD CHECK (is_acceptable(entry))"
+    );
+    with_each_driver(setup, |case| {
+        let rows: Vec<String> = case.database.value(
+            "SELECT array_agg(id || '|' || coalesce(statement, format('INSERT INTO ledger VALUES (%L)', value)))
+             FROM failing",
+        );
+        for row in rows {
+            let (id, statement) = row.leak().split_once('|').unwrap();
+            let key = Key::new("billing", id);
+            Case {
+                key,
+                runtime: case.runtime.clone(),
+                ..*case
+            }
+            .deliver(&[Sql(statement)])
+            .unwrap();
+        }
+        assert_eq!(
+            case.database
+                .value::<String>("SELECT wrong_headlines('public')"),
+            ""
+        );
+    });
+}
