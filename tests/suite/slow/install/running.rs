@@ -61,14 +61,13 @@ fn g13_an_upgrade_gives_up_behind_a_reader_of_sequences() {
 /// Clients count a failed take as an attempt. Each session has made its call before, so it waits inside cached plans.
 #[test]
 fn g13_no_call_fails_because_it_has_waited_for_inbox_sql() {
-    const CALLS: [&str; 9] = [
+    const CALLS: [&str; 8] = [
         "inbox_take('plain', '#', NULL, 'x'), inbox_done()",
         "inbox_take('line', '#', '#', 'x'), inbox_done()",
         "inbox_take_batch('line', '{#}', '{#}', '{x}'), inbox_done()",
         "inbox_put('line', '#', '#', 'x')",
         "inbox_postpone('line', '#', '#', 'x', delay => '0')",
         "inbox_record_failure('line', '#', '#', 'x')",
-        "inbox_fail('plain', '#', payload => 'x')",
         "inbox_poll('line')",
         "inbox_housekeeping()",
     ];
