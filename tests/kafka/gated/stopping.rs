@@ -113,10 +113,12 @@ fn a_stop_during_the_start_finishes_the_poll_without_concurrency(scene: &mut Sce
     assert_eq!(scene.effects(), "a-0");
 }
 
-/// Stops a job at its third start, while the first of its stored records runs. Returns its log.
+/// Stops a job at its third start, while its workers run some of the three stored records. Returns its log.
+///
+/// Each record has its own key, because its take would wait for a worker that already runs an earlier one of that key.
 fn stop_at_third_start(scene: &mut Scene, shutdown_seconds: u32, others: &str) -> String {
     let gate = scene.shut('!');
-    scene.send_ids(0, "a-0! a-1 a-2");
+    scene.send_ids(0, "a-0! b-0! c-0!");
     scene.set("SHUTDOWN_SECONDS", 0);
     for _ in 0..2 {
         scene.start_instance();
@@ -141,8 +143,9 @@ fn stop_at_third_start(scene: &mut Scene, shutdown_seconds: u32, others: &str) -
 
 fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start(scene: &mut Scene) {
     as_job(scene);
+    scene.set("CONCURRENCY", 2);
     let log = stop_at_third_start(scene, 3600, "('x', 'later'), ('y', 'later')");
-    assert_eq!(scene.effects(), "a-0 a-1 a-2");
+    assert_eq!(scene.effects(), "a-0 b-0 c-0");
     assert!(!log.contains(LEFT_STORED));
 }
 
@@ -150,7 +153,7 @@ fn a_job_also_finishes_the_records_that_it_stores_at_its_third_start(scene: &mut
 fn the_third_start_of_a_job_runs_its_records(scene: &mut Scene) {
     scene.set("CONCURRENCY", 1);
     stop_at_third_start(scene, 3600, "('x', 'later')");
-    assert_eq!(scene.effects(), "a-0 a-1 a-2");
+    assert_eq!(scene.effects(), "a-0 b-0 c-0");
 }
 
 fn a_job_warns_of_stored_records_that_outlast_its_timeout_and_gives_them_back(scene: &mut Scene) {
