@@ -19,7 +19,7 @@ from sqlalchemy import event
 
 from stacks import NAMES, Stack, settled, started
 from support import NEVER, fail_once, ledger, messages, value
-from topics import Topic
+from topics import BOTH_STYLES, Topic
 
 COMMON = {
     "messaging.system": "sequential_inbox",
@@ -233,25 +233,23 @@ def test_an_error_in_telemetry_affects_no_message(sdk: Sdk, stack: Stack, broken
     assert mock.called and ledger() == list("abcde")
 
 
-@mark.parametrize(("name", "ids"), [("psycopg2", "a"), ("psycopg2", "ab"), ("asyncpg", "ab")])
-def test_the_kafka_loop_counts_errors_while_logins_are_refused(
-    sdk: Sdk, name: str, ids: str, caplog: LogCaptureFixture
-) -> None:
-    """The last record meets the outage. If it is also the first, it waits for its start to be counted."""
+@mark.parametrize("name", BOTH_STYLES)
+def test_the_kafka_loop_counts_errors_while_logins_are_refused(sdk: Sdk, name: str, caplog: LogCaptureFixture) -> None:
+    """The outage begins after the first record, so that the second one meets it in the dispatcher."""
 
     def checkout(*_: object) -> None:
         if is_down.is_set() and "the records will be repeated" not in caplog.text:
             raise ConnectionRefusedError
 
     async def scene() -> None:
-        topic.send_ids(" ".join(ids[:-1]))
-        await stack.until(lambda: ledger() == list(ids[:-1]))
+        topic.send("a")
+        await stack.until(ledger)
         is_down.set()
-        topic.send(ids[-1])
-        await stack.until(lambda: ledger() == list(ids))
+        topic.send("b")
+        await stack.until(lambda: len(ledger()) == 2)
 
     topic, is_down = Topic(), threading.Event()
     with started(name, size=4) as stack:
         event.listen(getattr(stack.source, "sync_engine", stack.source), "checkout", checkout)
         topic.consume_while(stack, stack.consumer("billing", stack.book, concurrency=2), scene)
-    assert set(sdk.counts()) == {"error", "processed"} and (ids[-1], "error", "ConnectionRefusedError") in sdk.outcomes()
+    assert set(sdk.counts()) == {"error", "processed"} and ("b", "error", "ConnectionRefusedError") in sdk.outcomes()

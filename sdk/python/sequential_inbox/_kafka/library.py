@@ -48,7 +48,7 @@ def follow_ids(kafka: Any, topics: list[str]) -> None:
 
     It does that only for a topic of which it has a local handle, and position() creates one.
     """
-    kafka.position([TopicPartition(it, 0) for it in topics if not it.startswith("^")])
+    kafka.position([TopicPartition(it, 0) for it in map(str, topics) if not it.startswith("^")])
 
 
 class LibraryLog:
