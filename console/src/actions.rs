@@ -104,7 +104,7 @@ pub(crate) const CLOSE: Action = Action {
     button: "Close for good",
     sentence: "Close {} for good",
     done: ("Closed", "context"),
-    warning: "A later message still runs if its predecessors have arrived, and otherwise becomes a dead letter. \
+    warning: "A later message still runs if no predecessor is missing or has failed, and otherwise becomes a dead letter. \
               After its retention, the context is deleted once it has no dead letters. A message that arrives \
               after that starts the context again, and waits for predecessors that have already run.",
     statuses: &[],

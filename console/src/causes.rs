@@ -173,10 +173,12 @@ impl<'a> Failures<'a> {
         let mut cards = Cause::new();
         for group in shown {
             let can_retry = can_retry(session, group).await?;
-            let texts = match group.title == group.example || group.ids.is_empty() {
+            let mut texts = match group.title == group.example || group.ids.is_empty() {
                 true => Vec::new(),
                 false => session.frequent_texts(&group.ids, &group.status).await?,
             };
+            // Headlines whose only value is hidden read like the title.
+            texts.retain(|it| it.text != group.title);
             cards.push(failure(session, group, &texts, verdict, can_retry));
         }
         if let Some(first) = cards.first_mut() {

@@ -132,7 +132,7 @@ fn only_a_context_that_ends_can_be_closed() {
 
     browser.open(&console.url("/contexts?search=conditions-order"));
     browser.click("Close and dead-letter 1 message");
-    browser.wait_for("A later message still runs if its predecessors have arrived, and otherwise becomes a dead letter.");
+    browser.wait_for("A later message still runs if no predecessor is missing or has failed, and otherwise becomes a dead letter.");
     browser.click("Close 1 context for good");
     browser.wait_for("dead-lettered 1 message.");
     let later = |id: &str, label: &str| {

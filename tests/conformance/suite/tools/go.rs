@@ -8,7 +8,7 @@ use crate::{
     message::{Message, steps},
     rules,
     run::Run,
-    server::{EDITIONS, cluster},
+    server::{EDITIONS, Edition, cluster},
     work::{CONSUMER, HANDLERS, until},
 };
 
@@ -95,4 +95,28 @@ fn a_deadlock_does_not_use_the_last_attempt() {
         run.expect(CONSUMER, slice::from_ref(&message));
         run.expect_calls(2);
     });
+}
+
+/// The console shows that headline. pgx's error has only what the server says, so a trigger can run the statements.
+#[test]
+fn the_headline_of_an_error_has_no_value_of_the_statement() {
+    let run = &mut Run::new(Example::Go, Edition::InboxSql, cluster().port());
+    run.database.execute(concat!(
+        include_str!("../../failing.sql"),
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS $$
+         BEGIN
+             EXECUTE (SELECT coalesce(statement, format('INSERT INTO checked VALUES (%L)', value))
+                 FROM failing WHERE id = NEW.id);
+         END $$;
+         CREATE TABLE checked (value text CHECK (is_acceptable(value)));
+         CREATE TRIGGER fail BEFORE INSERT ON effect FOR EACH ROW EXECUTE FUNCTION fail()"
+    ));
+    for id in run.value::<Vec<String>>("SELECT array_agg(id) FROM failing") {
+        run.deliver(&[Message {
+            consumer: "plain".into(),
+            id: Some(id),
+            ..Message::default()
+        }]);
+    }
+    assert_eq!(run.value::<String>("SELECT wrong_headlines('inbox')"), "");
 }
