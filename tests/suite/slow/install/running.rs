@@ -61,13 +61,20 @@ fn g13_an_upgrade_gives_up_behind_a_reader_of_sequences() {
 /// Clients count a failed take as an attempt. Each session has made its call before, so it waits inside cached plans.
 #[test]
 fn g13_no_call_fails_because_it_has_waited_for_inbox_sql() {
-    const CALLS: [&str; 8] = [
+    const CALLS: [&str; 15] = [
         "inbox_take('plain', '#', NULL, 'x'), inbox_done()",
         "inbox_take('line', '#', '#', 'x'), inbox_done()",
         "inbox_take_batch('line', '{#}', '{#}', '{x}'), inbox_done()",
         "inbox_put('line', '#', '#', 'x')",
         "inbox_postpone('line', '#', '#', 'x', delay => '0')",
         "inbox_record_failure('line', '#', '#', 'x')",
+        "inbox_claim('plain', '#')",
+        "inbox_claim('line', '#', inbox_sequence('line', '#'))",
+        "inbox_fail('plain', '#', payload => 'x')",
+        "inbox_fail('line', '#', inbox_sequence('line', '#'), payload => 'x')",
+        "inbox_fail_attempt('line', '#', '#', 'x', 'failed')",
+        "inbox_receive('line', '#', '#', 'x')",
+        "inbox_next(consumers => '{plain}')",
         "inbox_poll('line')",
         "inbox_housekeeping()",
     ];
