@@ -20,7 +20,7 @@ type Message struct {
 
 // A Consumer runs Handle once for each message, in the order of its context. Handle must write through tx.
 type Consumer struct {
-	DB     *pgxpool.Pool
+	DB     *pgxpool.Pool // with client_encoding=UTF8, or a retry could get another id
 	Name   string
 	Handle func(ctx context.Context, tx pgx.Tx, m Message) error
 }
@@ -44,10 +44,11 @@ func (c Consumer) Process(ctx context.Context, m Message) error {
 		}
 		return tx.QueryRow(ctx, `SELECT inbox.inbox_done()`).Scan(nil)
 	})
-	if err != nil {
-		cause, _ := errors.AsType[*pgconn.PgError](err)
+	// A shutdown is no failure, but a deadline of ctx is: uncounted, a slow message would be repeated for ever.
+	if cause, _ := errors.AsType[*pgconn.PgError](err); err != nil && ctx.Err() != context.Canceled {
 		slog.Warn("a message has failed", "consumer", c.Name, "id", m.ID) // the error can quote the payload
-		_, err = c.DB.Exec(ctx, fail, append(args, []byte(err.Error()), cmp.Or(cause, &pgconn.PgError{}).Code)...)
+		args = append(args, []byte(err.Error()), cmp.Or(cause, &pgconn.PgError{}).Code)
+		_, err = c.DB.Exec(context.WithoutCancel(ctx), fail, args...)
 	}
 	return err
 }
