@@ -54,6 +54,8 @@ BEGIN
     shown := regexp_replace(shown,
         $re$\m(select\M|(insert|merge) +into\M|update +\S+ +set\M|delete +from\M|(detail|params|parameters):).*$re$,
         $re$\1 ...$re$, 'i');
+    -- So can the path of a URL, which HTTP libraries put into their errors.
+    shown := regexp_replace(shown, $re$(://[^ /]*/)[^ ]+$re$, $re$\1...$re$, 'g');
     shown := left(regexp_replace(shown, $re$[\w.+-]+@[\w.-]*\w|([A-Za-z-]*\d){4}[A-Za-z\d-]*$re$, '#', 'g'), 200);
     IF (right(shown, 3) = '...' OR right(shown, 1) = ':') AND @extschema@._inbox_known_complaint(shown) IS NULL THEN
         shown := concat_ws(' ', shown, @extschema@._inbox_known_complaint(start));

@@ -37,6 +37,7 @@ SELECT error, _inbox_error_headline(error) FROM (VALUES
     ('can''t reach the bank''s POST /charges/7 -> 503 [503]', 'can''t reach the bank''s POST /charges/7 -> 503 [503]'),
     ('card 4111 1111-1111 of ada@example.com was refused', 'card # # of # was refused'),
     ('Post "https://bank/ada": connection refused', 'Post ...: connection refused'),
+    ('404 for url: https://bank/users/ada is final', '404 for url: https://bank/... is final'),
     ('no user "Ada "the" Countess" here', 'no user ...'),
     (E'no user "Ada" the\nCountess" here', 'no user ...'),
     ('no user "Ada" ' || repeat('the ', 80) || 'Countess"', 'no user ...'),
