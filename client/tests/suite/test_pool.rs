@@ -12,7 +12,9 @@ use sequential_inbox_client::{
     },
 };
 use sqlx::{AssertSqlSafe, Connection, PgConnection, PgPool, postgres::PgPoolOptions};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_postgres::Transaction;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     consumer::{inbox, write},
@@ -133,6 +135,34 @@ async fn nor_does_tokio_postgres() {
         select,
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn parallel_tests_can_work_under_one_name() {
+    async fn report(
+        _: &mut PgConnection,
+        message: &Message<'_>,
+        ids: UnboundedSender<String>,
+    ) -> Result<()> {
+        Ok(ids.send(message.id.to_string())?)
+    }
+    let (database, stop) = (Inbox::with_stream(), CancellationToken::new());
+    let mut all = Vec::new();
+    for message in stream(2, 2) {
+        let (pool, (sender, mut ids)) = (pool_of_one(&database), unbounded_channel());
+        sqlx::raw_sql("BEGIN").execute(&pool).await.unwrap();
+        let consumer = inbox(pool).consumer("stream", report, sender);
+        let consumer = consumer.test_pool(true);
+        consumer.put(&message).await.unwrap();
+        let work = consumer.work(1, stop.clone().cancelled_owned());
+        all.push(tokio::spawn(work));
+        drop(consumer); // so that the channel closes if `work` fails
+        assert_eq!(ids.recv().await.as_deref(), Some(&*message.id));
+    }
+    stop.cancel();
+    for work in all {
+        work.await.unwrap().unwrap();
+    }
 }
 
 async fn expect_refusals<P: Pool>(consumer: Consumer<P>) {

@@ -4,11 +4,14 @@ import os
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial, wraps
+from types import SimpleNamespace
 from typing import Any, NamedTuple
+from unittest.mock import patch
 from uuid import uuid4
 
+import psycopg
 from psycopg_pool import ConnectionPool
 from pytest import LogCaptureFixture, mark, raises
 from sequential_inbox import Consumer, Message, bulk
@@ -89,6 +92,18 @@ def test_another_name_schema_or_database_is_another_consumer() -> None:
         execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
+def test_a_test_that_rolls_back_has_the_name_to_itself() -> None:
+    lent: ConnectionPool[Any] = ConnectionPool(open=False)
+    with (
+        working(Consumer(pool, "plain", book)),
+        psycopg.connect() as db,
+        db.transaction(force_rollback=True),
+        patch.object(lent, "connection", lambda *_, **__: nullcontext(db)),
+        working(Consumer(lent, "plain", ignore, test_pool=True)),
+    ):
+        pass
+
+
 def test_handlers_are_told_apart_by_their_code() -> None:
     def decorated(handle: Any) -> Any:
         return wraps(handle)(lambda *it: handle(*it))
@@ -137,6 +152,8 @@ class Worker(threading.Thread):
     (lambda it: lambda db, message, shop=it: None, "a", "b", "shop"),
     (lambda it: partial(lambda shop_id, db, message: None, it), 1, 2, "shop_id"),
     (lambda tenant: lambda db, message: tenant, {"name": "a"}, {"name": "b"}, "tenant"),
+    (closure, {"tenant": "a"}, {"tenant": "b"}, "value.tenant"),
+    (lambda it: Service(SimpleNamespace(tenant_id=it)), 1, 2, "value.tenant_id"),
     (Service, "a", "b", "value"),
     (lambda it: Service(it).__call__, "a", "b", "self.value"),
 ])
@@ -151,6 +168,9 @@ def test_handlers_for_two_tenants_are_refused(make: Any, one: object, other: obj
     closure,
     lambda it: closure([str(it)]),
     lambda it: lambda db, message, worker_id=str(it): None,
+    lambda it: closure(f"worker-{it}"),
+    lambda it: Service(f"ThreadPoolExecutor-0_{it}"),
+    lambda _: partial(lambda last, db, message: last.update(tenant=message.id), {}),
     lambda it: Service(object()),
     lambda it: Worker().handle,
 ])

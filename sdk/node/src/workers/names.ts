@@ -16,6 +16,7 @@ const working = new Set<Working>();
 
 /** Throws if another handler works under this name. Returns a function that releases the name. */
 export function reserveName(ours: Working): () => void {
+  if (ours.settings.testPool) return () => {}; // no other test sees the messages of this one's transaction
   if ([...working].some((it) => !it.stop.aborted && !isSameHandler(it, ours) && isSameConsumer(it, ours))) {
     const advice = "give each handler its own name, or dispatch by type in one handler. For more workers, reuse the same function";
     throw new Error(`another handler already works as the consumer ${JSON.stringify(ours.settings.name)}: ${advice}`);

@@ -6,8 +6,10 @@ see which of the two it means, so only these values count:
 - a text, a UUID or the member of an enum, also in a tuple or a frozen dataclass
 - the code of a captured function
 - any value of a variable that is called `tenant` or `…_id`
+- the `tenant` or `tenant_id` of any other object or dict, such as a configuration
 
-A value does not count if its variable is named after a thread or a worker, or if it has changed since the consumer was made.
+A value does not count if its variable is named after a thread or a worker, if it is a name such as "worker-1", or if it has
+changed since the consumer was made.
 """
 
 import inspect
@@ -26,6 +28,7 @@ type Path = tuple[str, ...]  # the names of the variables that lead from a handl
 
 IDENTIFIER = re.compile("_*tenant|.+_id", re.IGNORECASE)
 OF_A_THREAD = re.compile("thread|worker", re.IGNORECASE)
+NAME_OF_A_THREAD = re.compile(r"(thread|worker)\D{0,20}\d", re.IGNORECASE)
 # These limit the search in a handler that has captured a lot of data.
 DEEPEST = 10
 MOST_ITEMS = 100
@@ -51,6 +54,8 @@ def difference(one: Mapping[Path, object], other: Mapping[Path, object]) -> str 
 def counts(path: Path, value: object) -> bool:
     if not path or value is None or OF_A_THREAD.search(path[-1]):
         return False
+    if type(value) is str and NAME_OF_A_THREAD.search(value):
+        return False
     return issubclass(type(value), str | bytes | UUID | Enum | CodeType) or bool(IDENTIFIER.fullmatch(path[-1]))
 
 
@@ -75,7 +80,13 @@ def variables(value: Any, is_owner: bool) -> Mapping[str, object]:
     if issubclass(kind, tuple):
         return dict(zip(getattr(kind, "_fields", None) or map(str, range(MOST_ITEMS)), value, strict=False))
     is_frozen = getattr(getattr(kind, "__dataclass_params__", None), "frozen", False)
-    return attributes(value) if is_owner or is_frozen else {}
+    return attributes(value) if is_owner or is_frozen else tenant_of(value)
+
+
+def tenant_of(value: Any) -> dict[str, object]:
+    """Runs no code of the value. A missing entry is None, so that it counts as changed if the handler sets it later."""
+    get: Any = dict.get if issubclass(type(value), dict) else inspect.getattr_static
+    return {name: get(value, name, None) for name in ("tenant", "tenant_id")}
 
 
 def closure(function: FunctionType) -> dict[str, object]:

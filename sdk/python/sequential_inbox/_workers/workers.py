@@ -272,9 +272,10 @@ class Workers:
             raise Cancelled
 
     async def hold_name(self) -> None:
-        name = Name(await self.processor.inbox.identify_database(), self.policy.schema, self.policy.name)
-        handle = unwrap_bulk(self.policy.handle)
-        names.hold(self.is_stopping, Holder(name, handle, self.captured.constants(handle)))
+        if not self.policy.test_pool:  # no other test sees the messages of this one's transaction
+            name = Name(await self.processor.inbox.identify_database(), self.policy.schema, self.policy.name)
+            handle = unwrap_bulk(self.policy.handle)
+            names.hold(self.is_stopping, Holder(name, handle, self.captured.constants(handle)))
         self.has_name = True
 
     async def run_suspect(self, start: Start, due: list[Job], flow: Flow) -> None:
