@@ -1,6 +1,7 @@
 """Each part imports only those before it, and psycopg 3 only when it is needed. Private members stay with their owners."""
 
 import ast
+import pkgutil
 import re
 import subprocess
 import sys
@@ -65,6 +66,20 @@ def test_a_library_without_a_private_member_is_refused(name: str, member: str, m
         patch.delattr(member)
         with raises(RuntimeError, match=f"(?i){member.partition('.')[0]} [0-9.]+ lacks .*, or a newer sequential-inbox"):
             stack.consumer("plain", stack.book)
+
+
+@mark.parametrize(("name", "member"), [
+    ("pool", "psycopg.Connection.wait"),
+    ("psycopg2", "sqlalchemy.engine.Connection.__init__"),
+    ("django", "django.db.transaction.Atomic.__init__"),
+])
+def test_a_wrapper_that_hides_the_code_of_a_library_is_accepted(name: str, member: str, monkeypatch: MonkeyPatch) -> None:
+    for it in asyncpg, django, psycopg, sqlalchemy:
+        it.check.cache_clear()
+    own = pkgutil.resolve_name(member)
+    with started(name) as stack, monkeypatch.context() as patch:
+        patch.setattr(member, lambda *arguments, **options: own(*arguments, **options))
+        stack.consumer("plain", stack.book)
 
 
 def test_only_three_names_need_psycopg() -> None:

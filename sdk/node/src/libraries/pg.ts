@@ -18,7 +18,10 @@ type PrivateConnection = Connection & {
 
 const CLIENT_MEMBERS = ["_connecting", "connection", "connectionParameters", "processID", "secretKey"];
 
-const missingIn = (owner: unknown, members: string[]): string[] => members.filter((it) => !(it in Object(owner)));
+/** A proxy that forwards only reads, as one for a lazily created pool does, answers `in` for its empty target. */
+function missingIn(owner: unknown, members: string[]): string[] {
+  return members.filter((it) => !(it in Object(owner)) && Object(owner)[it] === undefined);
+}
 
 function refuse(missing: string[]): void {
   if (missing.length > 0) throw new Error(`pg lacks ${missing.join(", ")}: run \`npm install pg@8.23\`, the version that we test`);
