@@ -227,7 +227,10 @@ mod for_deadpool {
         }
 
         fn keep(self: Box<Self>) -> Result<Box<dyn Keeper<Client>>, Box<dyn Pooled<Client>>> {
-            let sender = Prepared(Arc::clone(&self.statement_cache));
+            let sender = Prepared {
+                cache: Arc::clone(&self.statement_cache),
+                recycle_count: Object::metrics(&self).recycle_count,
+            };
             Ok(pipelined::keep(self, sender))
         }
     }

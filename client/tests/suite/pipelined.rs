@@ -103,13 +103,15 @@ async fn a_take_behind_a_failed_begin_commits_neither_a_claim_nor_a_stand_in() {
     );
 }
 
+/// Pgpool-II would close the connection instead of raising an error, so no take may fail and be rolled back.
 #[tokio::test(flavor = "multi_thread")]
-async fn deadpool_prepares_the_take_until_the_statement_gets_lost() {
+async fn deadpool_uses_no_statement_that_its_recycling_has_dropped() {
     let database = Inbox::new();
+    let proxy = Proxy::start(&database);
     let config = ManagerConfig {
         recycling_method: RecyclingMethod::Custom("DISCARD ALL".into()),
     };
-    let manager = Manager::from_config(database.database().dsn().parse().unwrap(), NoTls, config);
+    let manager = Manager::from_config(proxy.config(), NoTls, config);
     let pool = deadpool_postgres::Pool::builder(manager).max_size(1);
     let consumer = inbox(pool.build().unwrap()).consumer("notes", run_payload, ());
     for ids in [["a", "b"], ["c", "d"]] {
@@ -117,6 +119,24 @@ async fn deadpool_prepares_the_take_until_the_statement_gets_lost() {
         assert_eq!(outcomes.unwrap(), [Processed; 2]);
     }
     assert_eq!(database.ledger(), ["0", "1", "0", "0"]);
+    assert_eq!(proxy.traffic().rollbacks, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadpool_prepares_the_take_until_a_handler_drops_the_statement() {
+    let database = Inbox::new();
+    let proxy = Proxy::start(&database);
+    let consumer = inbox(proxy.deadpool()).consumer("notes", run_payload, ());
+    let uses = "INSERT INTO ledger SELECT coalesce(sum(generic_plans + custom_plans), 0) FROM pg_prepared_statements";
+    for (id, sql) in [uses, uses, uses, uses, "DEALLOCATE ALL", uses]
+        .into_iter()
+        .enumerate()
+    {
+        let message = Message::new("noted", id.to_string(), sql.as_bytes());
+        assert_eq!(consumer.process(&message).await.unwrap(), Processed);
+    }
+    // The first take looks for a pooler, and the third for a statement that has survived the recycling.
+    assert_eq!(database.ledger(), ["0", "1", "1", "2", "0"]);
 }
 
 mod tools {

@@ -2,7 +2,10 @@
 
 use std::mem::ManuallyDrop;
 
-use futures_util::future::{BoxFuture, try_join};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, try_join},
+};
 use tokio_postgres::{
     Client, IsolationLevel, SimpleQueryMessage, Transaction,
     types::{ToSql, Type},
@@ -175,12 +178,22 @@ async fn script(transaction: &Transaction<'_>, sql: String) -> Result<Option<Str
     answer.map(last_text).map_err(Error::database)
 }
 
+/// Sends two requests in one flight. If both fail, this returns the first one's error. The second one's is then only a
+/// consequence, but can be seen earlier if the driver's task delivers both answers between our polls of the two futures.
+pub(crate) async fn in_one_flight<A, B>(
+    first: impl Future<Output = Result<A, Error>>,
+    second: impl Future<Output = Result<B, Error>>,
+) -> Result<(A, B), Error> {
+    // The driver sends requests in the order in which their futures are first polled.
+    let (first, second) = try_join(first, second.map(Ok)).await?;
+    Ok((first, second?))
+}
+
 /// Sends the savepoint in the claim's flight. After a duplicate, it is needless but harmless.
 async fn open(transaction: &Transaction<'_>, claim: Call<'_, bool>) -> Result<bool, Error> {
-    // The driver sends requests in the order in which their futures are first polled.
     let echo = Echo::new();
     let savepoint = script(transaction, echo.after(&format!("SAVEPOINT {WORK}")));
-    let (is_new, answer) = try_join(claim.run(transaction), savepoint).await?;
+    let (is_new, answer) = in_one_flight(claim.run(transaction), savepoint).await?;
     echo.expect(answer).map(|()| is_new)
 }
 
@@ -256,4 +269,21 @@ async fn savepoint(client: &mut Client) -> Result<Transaction<'_>, Error> {
         client.transaction().await.map_err(Error::database)?,
     ));
     outer.savepoint("inbox_test").await.map_err(Error::database)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flight_reports_its_first_error_even_if_the_second_is_seen_earlier() {
+        let failure = |text: &'static str| Err::<(), _>(Error::database(text));
+        let first = yield_now().map(|()| failure("cause"));
+        let result = in_one_flight(first, ready(failure("consequence"))).await;
+        assert!(format!("{result:?}").contains("cause"), "{result:?}");
+    }
 }

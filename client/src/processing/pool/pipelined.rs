@@ -12,7 +12,7 @@
 
 use std::mem::ManuallyDrop;
 
-use futures_util::future::{BoxFuture, try_join};
+use futures_util::future::BoxFuture;
 use self_cell::{MutBorrow, self_cell};
 use tokio_postgres::{Client, Transaction};
 
@@ -20,7 +20,10 @@ use crate::{
     inbox::{
         call::Call,
         deadline::{DEADLINE, within},
-        driver::{Driver, tokio_postgres::send_commit},
+        driver::{
+            Driver,
+            tokio_postgres::{in_one_flight, send_commit},
+        },
         error::Error,
     },
     processing::{
@@ -127,9 +130,8 @@ impl<'c> Loan<'c, Client> for Pipelined<'c> {
         call: Call<'t, Taken>,
     ) -> BoxFuture<'t, Result<Option<Taken>, Error>> {
         Box::pin(async move {
-            // The driver sends requests in the order in which their futures are first polled.
             let begin = send_begin(transaction, self.deferred.take());
-            let ((), taken) = try_join(begin, self.sender.send(transaction, call)).await?;
+            let ((), taken) = in_one_flight(begin, self.sender.send(transaction, call)).await?;
             Ok(taken)
         })
     }

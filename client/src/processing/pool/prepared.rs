@@ -3,7 +3,11 @@
 //! tokio-postgres names its statements `s0`, `s1` and so on in each process. PgBouncer can pass the server's session on
 //! to another process, whose names would collide with ours. Waiting for an error is therefore not safe. A connection's
 //! first take is unprepared, and returns the server's process id. The connection is *direct* if its login has announced
-//! the same id, whereas a pooler makes one up.
+//! the same id, whereas PgBouncer makes one up.
+//!
+//! Pgpool-II passes the real id on, and supports prepared statements. But it closes the connection of a client that uses
+//! a statement which is gone, as after a `DISCARD ALL` of the pool's recycling method. After the first recycling that could
+//! have dropped ours, one more take is therefore unprepared, and asks whether that has happened.
 
 use std::sync::{Arc, Weak};
 
@@ -16,7 +20,7 @@ use super::{announced_pid::announced_pid, pipelined::Sender};
 use crate::{
     inbox::{
         call::Call,
-        driver::{Row, Value},
+        driver::{Executor, Row, Value},
         error::Error,
     },
     processing::handling::Taken,
@@ -26,41 +30,82 @@ use crate::{
 /// changing its limits stops preparing after so many texts.
 const MOST_STATEMENTS: usize = 64;
 
-/// How many more statements may be prepared, for each connection that has run a take. The cache stands for its
-/// connection, because deadpool has no place for our own data.
-static ALLOWANCES: Mutex<Vec<(Weak<StatementCache>, usize)>> = Mutex::new(Vec::new());
+/// One more column for the take. It is NULL if the session has no prepared take.
+const SURVIVOR: &str = "(SELECT ''::bytea FROM pg_catalog.pg_prepared_statements
+    WHERE pg_catalog.strpos(statement, 'inbox_take') > 0 LIMIT 1)";
 
-pub(super) struct Prepared(pub(super) Arc<StatementCache>);
+/// What we know about a connection that has run a take.
+#[derive(Clone, Copy)]
+struct Trust {
+    /// How many more statements may be prepared.
+    allowance: usize,
+    /// The last recycling that our statements are known to have survived. `None` until one is prepared.
+    last_recycling: Option<usize>,
+}
+
+/// The cache stands for its connection, because deadpool has no place for our own data.
+static TRUSTS: Mutex<Vec<(Weak<StatementCache>, Trust)>> = Mutex::new(Vec::new());
+
+pub(super) struct Prepared {
+    pub(super) cache: Arc<StatementCache>,
+    /// How often the pool has recycled the connection.
+    pub(super) recycle_count: usize,
+}
 
 impl Prepared {
     fn is(&self, other: &Weak<StatementCache>) -> bool {
-        other.as_ptr() == Arc::as_ptr(&self.0)
+        other.as_ptr() == Arc::as_ptr(&self.cache)
     }
 
-    fn allowance(&self) -> Option<usize> {
-        Some(ALLOWANCES.lock().iter().find(|it| self.is(&it.0))?.1)
+    fn trust(&self) -> Option<Trust> {
+        Some(TRUSTS.lock().iter().find(|it| self.is(&it.0))?.1)
     }
 
-    fn allow(&self, statements: usize) {
-        let mut all = ALLOWANCES.lock();
+    fn allow(&self, allowance: usize, last_recycling: Option<usize>) {
+        let mut all = TRUSTS.lock();
         all.retain(|it| it.0.strong_count() > 0 && !self.is(&it.0));
-        all.push((Arc::downgrade(&self.0), statements));
+        all.push((
+            Arc::downgrade(&self.cache),
+            Trust {
+                allowance,
+                last_recycling,
+            },
+        ));
     }
 
     async fn run(
         &self,
         transaction: &Transaction<'_>,
         call: Call<'_, Taken>,
-        allowance: usize,
+        trust: Trust,
     ) -> Result<Taken, Error> {
         let (values, types): (Vec<_>, Vec<_>) = call.values.iter().map(Value::typed).unzip();
-        let (sql, size) = (call.sql(), self.0.size());
-        let statement = self.0.prepare_typed(transaction.client(), &sql, &types);
+        let (sql, size) = (call.sql(), self.cache.size());
+        let statement = self.cache.prepare_typed(transaction.client(), &sql, &types);
         let statement = statement.await.map_err(Error::database)?;
-        if self.0.size() > size {
-            self.allow(allowance - 1);
+        if self.cache.size() > size {
+            self.allow(
+                trust.allowance - 1,
+                trust.last_recycling.or(Some(self.recycle_count)),
+            );
         }
         (call.read)(Row::all(transaction.query(&statement, &values).await)?)
+    }
+
+    /// Runs the take unprepared. If our statements have survived one recycling, we assume that they survive all.
+    async fn run_and_check<'t>(
+        &self,
+        transaction: &'t Transaction<'_>,
+        call: Call<'t, Taken>,
+        trust: Trust,
+    ) -> Result<Taken, Error> {
+        let sql = format!("{}, {SURVIVOR}", call.sql());
+        let rows = Executor::query(transaction, sql, call.values).await?;
+        match rows.iter().flat_map(|it| &it.bytes).any(Option::is_some) {
+            true => self.allow(trust.allowance, Some(usize::MAX)),
+            false => self.allow(0, None),
+        }
+        (call.read)(rows)
     }
 }
 
@@ -71,18 +116,25 @@ impl Sender for Prepared {
         call: Call<'t, Taken>,
     ) -> BoxFuture<'t, Result<Option<Taken>, Error>> {
         Box::pin(async move {
-            match self.allowance() {
+            match self.trust() {
                 None => {
                     let taken = call.run(transaction).await?;
                     let is_direct = announced_pid(transaction) == Some(taken.session.pid);
-                    self.allow(if is_direct { MOST_STATEMENTS } else { 0 });
+                    self.allow(if is_direct { MOST_STATEMENTS } else { 0 }, None);
                     Ok(Some(taken))
                 }
-                Some(0) => call.run(transaction).await.map(Some),
-                Some(allowance) => match self.run(transaction, call, allowance).await {
-                    // The statement is gone, as after a DISCARD ALL of the pool's recycling method.
+                Some(Trust { allowance: 0, .. }) => call.run(transaction).await.map(Some),
+                Some(trust)
+                    if trust
+                        .last_recycling
+                        .is_some_and(|it| it < self.recycle_count) =>
+                {
+                    self.run_and_check(transaction, call, trust).await.map(Some)
+                }
+                Some(trust) => match self.run(transaction, call, trust).await {
+                    // The statement is gone, as after a handler's DEALLOCATE ALL.
                     Err(error) if error.sqlstate() == Some("26000") => {
-                        self.allow(0);
+                        self.allow(0, None);
                         Ok(None)
                     }
                     result => result.map(Some),
