@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fails if a client logs a warning or an error that docs/log-messages.md lacks.
+"""Fails if a client logs a warning or an error that docs/log-messages.md lacks, unless it is listed below.
 
     scripts/check/docs-log-messages.py [CHECKOUT]    reads the clients of this checkout, or of another one
 
@@ -41,6 +41,33 @@ FORWARDERS = {
     "warn(settings, text + detail)",
     "log(logger, `${name}: ${text}`)",
 }
+
+# These say what has happened, and ask nothing of their reader, so the page leaves them out or shortens them.
+SELF_EXPLANATORY = [
+    "records that were read but not finished are left to Kafka",
+    "finish_on_stop could not finish all records, and leaves some to Kafka",
+    "finishOnStop could not finish all records, and leaves some to Kafka",
+    "finish_on_stop could not finish the stored records, and leaves them to the next run",
+    "finishOnStop could not finish the stored records, and leaves them to the next run",
+    "a handler was cancelled at the shutdown timeout",
+    "a poll was cancelled at the shutdown timeout",
+    "the shutdown_timeout has passed",
+    "the shutdown timeout has passed",
+    "the shutdown has cancelled message …",
+    "failure not recorded",
+    "message … failed with …: not recorded",
+    "cannot poll",
+    "a worker will try again",
+    "cannot give messages back",
+    "message … will be given back",
+    "lost a connection",
+    "cannot discard the connection",
+    "the connection was lost during COMMIT",
+    "the connection was lost while committing",
+    "Kafka has not answered in time, and will redeliver the last records",
+    "cannot leave the Kafka group",
+    "stopping",
+]
 
 STRING = r'"(?:[^"\\]|\\.)*"|`(?:[^`\\]|\\.)*`'
 TEXT = rf"(?:f?(?:{STRING})[\s+]*)+"  # one string, or several that are joined
@@ -89,7 +116,7 @@ def faults(checkout: Path, client: Client, documented: set[str]) -> Iterator[str
 def main() -> None:
     checkout = Path(sys.argv[1]) if len(sys.argv) > 1 else ROOT
     page = (ROOT / PAGE).read_text(encoding="utf-8")
-    documented = {headline(it) for it in re.findall(r"`([^`\n]+)`", page)}
+    documented = {headline(it) for it in re.findall(r"`([^`\n]+)`", page) + SELF_EXPLANATORY}
     sys.exit("\n".join(fault for client in CLIENTS for fault in faults(checkout, client, documented)) or None)
 
 

@@ -78,6 +78,8 @@ BEGIN
     PERFORM inbox_done();
     ASSERT (SELECT state FROM inbox_lookup('invoicing', 'tracked')) = 'FAILED', 'the dead letter of a shared type is lost';
     PERFORM inbox_skip(message_id) FROM inbox_lookup('invoicing', 'tracked');
+    ASSERT inbox_check_replay('tracking', '{parcels-0@6}', '{1}', '{forgotten}', '{p}', '{parcel}') ~ 'the offset 7',
+        'the note of an offset is lost';
 END $$;
 \endif
 

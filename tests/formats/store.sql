@@ -87,6 +87,10 @@ SELECT inbox_take('tracking', 'tracked', 'p', 'x', 'parcel'), inbox_take('invoic
 SELECT inbox_declare_sequence('invoicing', messages => '[{"type": "fee"}, {"type": "parcel"}]');
 SELECT inbox_take('invoicing', 'invoiced', 'p', 'x', 'parcel'), inbox_done();
 SELECT inbox_record_failure('invoicing', 'tracked', 'q', 'x', type => 'parcel', max_attempts => 1);
+
+-- A note of an offset that is older than any retention.
+SELECT inbox_note_offsets('tracking', '{parcels-0@7}');
+UPDATE inbox_offset_note SET first_noted_at = now() - interval '10 years';
 \endif
 
 -- The test moves all times forward by the age of the dump.

@@ -206,6 +206,10 @@ fn dump_and_restore(install: &str, custom_options: &[&str]) {
          UPDATE inbox_claim_ring SET runs = _inbox_ready_runs();
          SELECT _inbox_write_pages(3, 1, ARRAY(SELECT _inbox_hash(salt, 'billing', 'packed') FROM inbox_claim_ring))",
     );
+    session.run(
+        "SELECT inbox_note_offsets('billing', '{orders-0@7}');
+         UPDATE inbox_offset_note SET first_noted_at = now() - interval '1 year'",
+    );
     let stored = contents(&mut session);
     let folder = cluster().socket_dir().to_str().unwrap();
     let (plain, custom) = (format!("{folder}/plain"), format!("{folder}/custom"));
@@ -233,6 +237,8 @@ fn dump_and_restore(install: &str, custom_options: &[&str]) {
         let mut there = Session::new(&restored);
         assert_eq!(contents(&mut there), stored);
         assert!(!claim(&mut there, "packed"));
+        let replay = "SELECT inbox_check_replay('billing', '{orders-0@6}', '{1}', '{forgotten}', NULL, NULL)";
+        assert!(there.value::<String>(replay, &[]).contains("the offset 7"));
         goes_on(&mut there);
     }
 }
