@@ -11,6 +11,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -43,6 +44,10 @@ func obey(ctx context.Context, db *pgxpool.Pool, words []string) error {
 	switch words[0] {
 	case "deliver":
 		return consumer.Process(ctx, m)
+	case "hurry":
+		limited, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		return consumer.Process(limited, m)
 	case "drain":
 		if err := consumer.Drain(ctx); !errors.Is(err, pgx.ErrNoRows) {
 			return err

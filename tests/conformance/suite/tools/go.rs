@@ -97,6 +97,22 @@ fn a_deadlock_does_not_use_the_last_attempt() {
     });
 }
 
+/// Otherwise the broker would repeat a slow message for ever.
+#[test]
+fn a_deadline_uses_an_attempt() {
+    in_both_editions(|run| {
+        let [message, ..] = steps(CONSUMER, "slow");
+        let mut gate = run.database.observer();
+        gate.batch_execute("BEGIN; LOCK effect").unwrap();
+        let line = format!("hurry {}", message.encode());
+        assert_eq!(run.driver.process.ask(&line).as_deref(), Some("ok"));
+        drop(gate);
+        let attempts = "SELECT attempts FROM inbox.inbox_messages";
+        assert_eq!(run.value::<i32>(attempts), 1);
+        run.expect(CONSUMER, &[message]);
+    });
+}
+
 /// The console shows that headline. pgx's error has only what the server says, so a trigger can run the statements.
 #[test]
 fn the_headline_of_an_error_has_no_value_of_the_statement() {
