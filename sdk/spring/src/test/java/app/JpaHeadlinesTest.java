@@ -12,7 +12,7 @@ import org.junit.jupiter.api.Test;
 import org.springframework.core.io.ClassPathResource;
 
 /** The headline of a real error, which the console shows, has no value of the statement. */
-class HeadlinesTest extends WithApplication {
+class JpaHeadlinesTest extends WithApplication {
     private static final String INSERT = "INSERT INTO ledger (id) VALUES (?)";
 
     static class Store {
