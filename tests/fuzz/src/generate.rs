@@ -54,7 +54,7 @@ const ACTIONS: &[(usize, Action)] = &[
     (4, Generator::next),
     (4, Generator::fail),
     (2, |it, message| Call::FailStored(message, it.retry_after())),
-    (2, |_, message| Call::Operate("inbox_retry", message)),
+    (2, Generator::retry),
     (2, |_, message| Call::Operate("inbox_force", message)),
     (2, |_, message| Call::Operate("inbox_skip", message)),
     (2, Generator::manage),
@@ -449,6 +449,14 @@ impl Generator {
         match message.is_plain() {
             true => self.deliver(message, Via::Claim(wait)),
             false => self.deliver(message, Via::Receive(wait)),
+        }
+    }
+
+    fn retry(&mut self, message: &'static Message) -> Call {
+        match self.api == Api::Current && self.one_in(3) {
+            // Each transaction of inbox_retry_all() is one such call.
+            true => Call::Operate("_inbox_retry_dead_letter", message),
+            false => Call::Operate("inbox_retry", message),
         }
     }
 

@@ -245,7 +245,7 @@ impl<'a> Judge<'a> {
         let is_true = answer.result == "true";
         match call {
             Call::Operate("inbox_force", message) if is_true => self.note_force(message),
-            Call::Operate("inbox_retry", message) if is_true => {
+            Call::Operate("inbox_retry" | "_inbox_retry_dead_letter", message) if is_true => {
                 self.note_retry(message, call, answer);
                 self.note_new_budget(message);
             }

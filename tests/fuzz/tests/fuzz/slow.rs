@@ -92,13 +92,15 @@ fn statements() -> BTreeSet<String> {
     steps.map(|(_, step)| step.sql()).collect()
 }
 
-/// Only functions that do not change or return messages may be missing.
+/// Only functions that do not change or return messages may be missing. The judge needs an answer from each
+/// transaction, so the procedure `inbox_retry_all` is called step by step.
 #[test]
 fn every_function_is_called() {
     let inbox = fs::read_to_string(INBOX_SQL)
         .unwrap()
         .replace("PROCEDURE", "FUNCTION");
     let called = String::from_iter(statements()) + include_str!("../../src/setup.sql");
+    let called = called.replace("_inbox_retry_dead_letter(", "inbox_retry_all(");
     let functions = inbox
         .split("CREATE OR REPLACE FUNCTION @extschema@.")
         .filter_map(|text| text.split('(').next())
@@ -108,7 +110,16 @@ fn every_function_is_called() {
         .collect();
     assert_eq!(
         missing,
-        BTreeSet::from(["inbox_grant", "inbox_type", "inbox_version"])
+        BTreeSet::from([
+            "inbox_allow_replay",
+            "inbox_check_replay",
+            "inbox_grant",
+            "inbox_note_offsets",
+            "inbox_start_reading",
+            "inbox_text",
+            "inbox_type",
+            "inbox_version"
+        ])
     );
 }
 

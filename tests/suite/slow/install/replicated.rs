@@ -112,7 +112,9 @@ fn g13_a_subscription_survives_an_upgrade_with_rows_in_every_state() {
     let [publisher, subscriber] =
         [(); 2].map(|()| Database::after_on(&cluster, inbox_sql_of("0.6.0")));
     let manual = include_str!("../../../../docs/backups.md");
-    publisher.execute(recipe(manual, "CREATE PUBLICATION"));
+    // That release has all the manual's tables but one.
+    let publish = recipe(manual, "CREATE PUBLICATION").replace(" inbox_offset_note,", "");
+    publisher.execute(&publish);
     fill(&publisher);
 
     subscribe(&publisher, &subscriber);
