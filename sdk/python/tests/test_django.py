@@ -56,9 +56,8 @@ def book_and_fail_once(message: Message) -> None:
     fail_once(message)
 
 
-@mark.skipif(not HAS_PSYCOPG, reason="psycopg2 binds all parameters in the client")
 @mark.parametrize("options", [{}, {"prepare_threshold": 0}, {"server_side_binding": True}])
-def test_no_statement_has_a_payload_in_its_text(options: dict[str, object]) -> None:
+def test_no_statement_of_psycopg_3_has_a_payload_in_its_text(options: dict[str, object]) -> None:
     """The server logs that text. The handler's own statements are bound as before, and none is prepared for a pooler."""
 
     def check() -> None:
