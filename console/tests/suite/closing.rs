@@ -49,9 +49,6 @@ fn close_after(console: &Console, change: impl FnOnce()) -> Browser {
     browser.wait_for(": 2 waiting");
     change();
     browser.click("Close 1 context for good");
-    wait_for("the answer", || {
-        (!browser.text().contains(": 2 waiting") && !browser.text().is_empty()).then_some(())
-    });
     browser
 }
 
@@ -60,8 +57,8 @@ fn more_waiting_messages_need_a_new_question() {
     let database = account();
     let (console, last_line) = logging(&database);
     let browser = close_after(&console, || database.execute(&put("5, 44")));
-    assert_eq!(database.value::<i64>(DEAD), 0);
     browser.wait_for("This dead-letters 42 waiting messages.");
+    assert_eq!(database.value::<i64>(DEAD), 0);
     inspect_both(&browser, "close");
     browser.click("Close 1 context for good");
     let result = "Closed 1 context, and dead-lettered 42 messages.";
@@ -75,8 +72,8 @@ fn the_missing_position_needs_a_new_question() {
     let database = account();
     let console = Console::new(&database, &[]);
     let browser = close_after(&console, || database.execute(&put("1, 1")));
-    assert_eq!(database.value::<String>(STATE), "OPEN");
     browser.wait_for("Nothing was closed, because the context has changed.");
+    assert_eq!(database.value::<String>(STATE), "OPEN");
     browser.wait_for("It waits for position 1, which is ready");
 }
 

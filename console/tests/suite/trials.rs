@@ -99,7 +99,9 @@ fn ten_that_fail_again_stay_with_their_cause_until_it_is_fixed() {
 
 #[test]
 fn each_outcome_is_counted_and_an_error_is_only_text() {
-    let (database, console) = outage();
+    let (database, _) = outage();
+    // A headline would end before the markup.
+    let console = Console::new(&database, &["--show-payloads"]);
     console.post(TIMEOUTS, "retry=first");
     succeed(&database, "payments", 3);
     assert_eq!(

@@ -104,7 +104,12 @@ pub(super) fn publish(old: &Database, new: &Database) {
     let publication = page
         .split("```sql\n")
         .find(|block| block.starts_with("CREATE PUBLICATION"));
-    old.execute(publication.unwrap().split("```").next().unwrap());
+    let publication = publication.unwrap().split("```").next().unwrap();
+    // An older release lacks that table.
+    match old.value("SELECT to_regclass('inbox_offset_note') IS NULL") {
+        true => old.execute(&publication.replace(" inbox_offset_note,", "")),
+        false => old.execute(publication),
+    }
     old.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')");
     new.execute(&format!(
         "CREATE SUBSCRIPTION s CONNECTION $${}$$ PUBLICATION inbox WITH (create_slot = false, copy_data = false)",
