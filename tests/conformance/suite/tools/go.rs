@@ -2,10 +2,13 @@
 
 use std::{slice, thread};
 
+use inbox_test_support::wait_for;
+
 use super::services::runs_until_sigterm;
 use crate::{
-    driver::{Example, built},
+    driver::{Example, built, service},
     message::{Message, steps},
+    process::Process,
     rules,
     run::Run,
     server::{EDITIONS, Edition, cluster},
@@ -31,6 +34,21 @@ fn calls() {
 #[test]
 fn it_runs_until_sigterm() {
     runs_until_sigterm(".", &built("go/example"), &[]);
+}
+
+/// Unless the pool asks for UTF-8, the poll returns other bytes, which then run as a new message.
+#[test]
+fn a_retry_keeps_its_id_in_a_latin1_database() {
+    for edition in EDITIONS {
+        let database = edition.latin1_database();
+        database.execute(
+            "SELECT inbox.inbox_record_failure('billing', 'é1', NULL, '', backoff => '0')",
+        );
+        let _example = Process::start(&mut service(&database, &built("go/example"), &[]));
+        let effect = "SELECT min(message_id) FROM ledger WHERE message_id NOT LIKE 'evt-%'";
+        let id: String = wait_for("the retry", || database.value(effect));
+        assert_eq!(id, "é1");
+    }
 }
 
 #[test]
