@@ -1,26 +1,13 @@
 //! The services of the guides with their bulk handlers.
 
 use crate::{
-    CLUSTER, expect_batches, faults,
+    CLUSTER, expect_batches, faults, in_each_language,
     instance::{Example, Language},
     odd_records, share_servers,
     world::{INBOX_SQL, World},
 };
 
-#[test]
-fn rust() {
-    keeps_every_record(Language::Rust);
-}
-
-#[test]
-fn python() {
-    keeps_every_record(Language::Python);
-}
-
-#[test]
-fn node() {
-    keeps_every_record(Language::Node);
-}
+in_each_language!(keeps_every_record);
 
 /// The backlog names most products twice, and has several messages of each order.
 fn keeps_every_record(language: Language) {

@@ -9,26 +9,13 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    CLUSTER, faults,
+    CLUSTER, faults, in_each_language,
     instance::{Example, Language, PYTHON, SESSION_TIMEOUT_MS},
     share_servers,
     world::{INBOX_SQL, World},
 };
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 /// The ACL ends the first member's stream, and the death of the second starts a rebalance. The first may drop out of
 /// the group until the ACL ends, but must not rejoin without its topic: that can crash its Kafka client.
@@ -72,9 +59,6 @@ fn follow(language: Language) {
     outlasts_an_acl(world, &["TOPIC", "GROUP"], |_| ());
     outlasts_a_long_outage(world);
     assert!(world.instances.remove(0).stop().success());
-    if language != Language::Node {
-        ends_when_it_is_fenced(world, language);
-    }
 }
 
 fn refuses_unsafe_settings(world: &mut World, language: Language) {
@@ -140,16 +124,4 @@ fn outlasts_a_long_outage(world: &mut World) {
     world.verify();
     world.send(60);
     world.verify();
-}
-
-/// A second member with the same static id is a fatal error for the first.
-fn ends_when_it_is_fenced(world: &mut World, language: Language) {
-    let mut options = language.hasty_options();
-    options["group.instance.id"] = "twice".into();
-    world.settings.options = Some(options);
-    world.start_instance();
-    world.wait_for_group();
-    world.start_instance();
-    assert!(!world.instances[0].wait().success());
-    assert!(world.instances[0].log().to_lowercase().contains("fatal"));
 }

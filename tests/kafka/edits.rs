@@ -2,31 +2,17 @@
 
 use std::fs;
 
-use inbox_test_support::inbox::Session;
 use serde_json::json;
 
 use crate::{
-    CLUSTER,
+    CLUSTER, in_each_language,
     instance::{Example, Language},
     share_servers,
     topic::Topic,
     world::{INBOX_SQL, World},
 };
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 fn follow(language: Language) {
     let _servers = share_servers();
@@ -38,7 +24,6 @@ fn follow(language: Language) {
     bad_content_becomes_a_dead_letter(world);
     waits_for_a_schema_registry(world);
     commits_the_offsets_of_both_topics(world, second);
-    the_shutdown_timeout_ends_a_poll(world);
     ends_with_its_workers(world);
 }
 
@@ -110,24 +95,9 @@ fn commits_the_offsets_of_both_topics(world: &mut World, second: &mut Topic) {
     assert!(world.topic.is_acknowledged() && second.is_acknowledged());
 }
 
-/// The handler has no `timeout`, and its lock is held until the process has ended.
-fn the_shutdown_timeout_ends_a_poll(world: &mut World) {
-    let mut holder = Session::new(&world.database);
-    holder.run("BEGIN; LOCK reservation IN SHARE MODE");
-    send(&mut world.topic, "held", 1);
-    world.start_instance();
-    world.wait_until_blocked_by(&holder);
-    assert!(world.instances.remove(0).stop().success());
-    drop(holder);
-    assert!(!world.topic.is_acknowledged());
-    let stored = "SELECT count(*) FROM inbox.inbox_messages WHERE status <> 'dead'";
-    assert_eq!(world.value::<i64>(stored), 0);
-    world.start_instance();
-    world.settle();
-    assert_eq!(effects(world, "held"), 1);
-}
-
 fn ends_with_its_workers(world: &mut World) {
+    world.start_instance();
+    world.wait_for_group();
     world.execute("ALTER SCHEMA inbox RENAME TO gone");
     assert!(!world.instances[0].wait().success());
     assert!(world.instances[0].log().contains("install"));

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use sequential_inbox_client::consumer::Consumer;
 
 use crate::{
-    CLUSTER, faults,
+    CLUSTER, faults, in_each_language,
     instance::{Example, GUIDES, Language},
     share_servers,
     world::{INBOX_SQL, MIGRATION, STOCK, World},
@@ -121,20 +121,7 @@ fn the_spring_guide_shows_the_example() {
     }
 }
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 /// A JVM that was started in the background ignores Ctrl-C.
 #[test]

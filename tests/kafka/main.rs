@@ -50,11 +50,33 @@ fn share_servers() -> RwLockReadGuard<'static, ()> {
     SERVERS.read().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Makes the tests `rust`, `python` and `node` of a function that takes a language.
+macro_rules! in_each_language {
+    ($test:ident) => {
+        #[test]
+        fn rust() {
+            $test(crate::instance::Language::Rust);
+        }
+
+        #[test]
+        fn python() {
+            $test(crate::instance::Language::Python);
+        }
+
+        #[test]
+        fn node() {
+            $test(crate::instance::Language::Node);
+        }
+    };
+}
+use in_each_language;
+
 #[test]
-fn rust_survives_faults() {
+fn rust_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::RUST, 2);
-    faults::all(&mut world);
+    faults_and_odd_records(&mut world);
+    world.wait_for_log(r#"id="unparsable""#, 1);
     assert!(world.instances[0].stop().success());
 }
 
@@ -62,10 +84,7 @@ fn rust_survives_faults() {
 fn spring_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::Spring, 2);
-    faults::all(&mut world);
-    world.execute("DROP FUNCTION sometimes_fail CASCADE");
-    all_codecs(&mut world);
-    odd_records(&mut world);
+    faults_and_odd_records(&mut world);
     assert_eq!(world.instances[0].stop().code(), Some(128 + 15));
 }
 
@@ -82,10 +101,7 @@ fn a_spring_batch_listener_survives_faults() {
 fn python_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::start(&CLUSTER, Example::PYTHON, 2);
-    faults::all(&mut world);
-    world.execute("DROP FUNCTION sometimes_fail CASCADE");
-    all_codecs(&mut world);
-    odd_records(&mut world);
+    faults_and_odd_records(&mut world);
     assert!(world.instances[0].stop().success());
 }
 
@@ -93,23 +109,15 @@ fn python_survives_faults_and_keeps_every_record() {
 fn node_survives_faults_and_keeps_every_record() {
     let _servers = share_servers();
     let mut world = World::with(&CLUSTER, Some(world::INBOX_SQL), Example::NODE, 2);
-    faults::all(&mut world);
-    world.execute("DROP FUNCTION sometimes_fail CASCADE");
-    all_codecs(&mut world);
-    odd_records(&mut world);
+    faults_and_odd_records(&mut world);
     assert!(world.instances[0].stop().success());
 }
 
-#[test]
-fn rust_reads_all_codecs_and_keeps_every_record() {
-    let _servers = share_servers();
-    let mut world = World::start(&CLUSTER, Example::RUST, 1);
-    all_codecs(&mut world);
-    odd_records(&mut world);
-    inbox_test_support::wait_for("the dead letter in the log", || {
-        let log = world.instances[0].log();
-        log.contains(r#"id="unparsable""#).then_some(())
-    });
+fn faults_and_odd_records(world: &mut World) {
+    faults::all(world);
+    world.execute("DROP FUNCTION sometimes_fail CASCADE");
+    all_codecs(world);
+    odd_records(world);
 }
 
 fn all_codecs(world: &mut World) {

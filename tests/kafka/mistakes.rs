@@ -8,27 +8,14 @@ use tokio::net::TcpSocket;
 use crate::{
     CLUSTER,
     edits::{send, wait_for_effects},
-    faults,
+    faults, in_each_language,
     instance::{Example, Language},
     share_servers,
     topic::Topic,
     world::{INBOX_SQL, World},
 };
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 fn follow(language: Language) {
     let _servers = share_servers();

@@ -4,26 +4,13 @@ use inbox_test_support::inbox::Session;
 use nix::sys::signal::Signal;
 
 use crate::{
-    CLUSTER, ITEM,
+    CLUSTER, ITEM, in_each_language,
     instance::{Example, Language},
     share_servers,
     world::{INBOX_SQL, World},
 };
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 #[test]
 fn spring_reads_all_of_a_topic_that_was_created_again() {

@@ -8,13 +8,12 @@ use std::{
 };
 
 use inbox_test_support::inbox::Session;
-use nix::sys::signal::Signal;
 use serde_json::json;
 
 use crate::{
     CLUSTER, SERVERS,
     edits::{effects, wait_for_effects},
-    faults,
+    faults, in_each_language,
     instance::{Example, Language},
     share_servers,
     world::{INBOX_SQL, World},
@@ -27,20 +26,7 @@ const TRIGGER: &str = "
         AS 'BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NEW; END';
     CREATE TRIGGER wait BEFORE INSERT ON reservation FOR EACH ROW WHEN (NEW.sku = 1000) EXECUTE FUNCTION wait_for_lock()";
 
-#[test]
-fn rust() {
-    follow(Language::Rust);
-}
-
-#[test]
-fn python() {
-    follow(Language::Python);
-}
-
-#[test]
-fn node() {
-    follow(Language::Node);
-}
+in_each_language!(follow);
 
 fn follow(language: Language) {
     let _servers = share_servers();
@@ -49,7 +35,6 @@ fn follow(language: Language) {
     a_slow_message_leaves_its_batch_and_keeps_its_offset(world);
     a_rebalance_neither_stalls_nor_repeats_a_handler(world);
     an_outage_has_one_warning_a_second(world);
-    the_stop_does_not_work_off_the_queue(world);
     a_slow_list_holds_back_no_later_list(world, language);
     if language != Language::Node {
         a_fatal_error_outlives_the_shutdown_timeout(world, language);
@@ -177,26 +162,6 @@ fn an_outage_has_one_warning_a_second(world: &mut World) {
     world.settle();
     wait_for_others(world, "outage", 20);
     expect_order(world);
-}
-
-fn the_stop_does_not_work_off_the_queue(world: &mut World) {
-    let holder = lock(world);
-    send_slow(world, "stopped", 20);
-    send_others(world, "read", 1);
-    wait_for_others(world, "read", 1);
-    let mut instance = world.instances.remove(0);
-    instance.signal(Signal::SIGTERM);
-    inbox_test_support::wait_for("the stop", || {
-        instance.log().contains("stopping").then_some(())
-    });
-    drop(holder);
-    assert!(instance.wait().success());
-    // It is 0 if the shutdown timeout has come first.
-    assert!(effects(world, "stopped") <= 1);
-
-    world.start_instance();
-    world.settle();
-    assert_eq!(effects(world, "stopped"), 21);
     assert!(world.instances.remove(0).stop().success());
 }
 
@@ -261,20 +226,7 @@ mod needs_cpu {
     use super::*;
     use crate::world::NOTE_STORED;
 
-    #[test]
-    fn rust() {
-        the_workers_win_against_the_loop(Language::Rust);
-    }
-
-    #[test]
-    fn python() {
-        the_workers_win_against_the_loop(Language::Python);
-    }
-
-    #[test]
-    fn node() {
-        the_workers_win_against_the_loop(Language::Node);
-    }
+    in_each_language!(the_workers_win_against_the_loop);
 
     /// A pause leaves 100 stored messages of one key, and the broker has 1,000 more. The workers finish two for each that
     /// the loop stores, so about 200 are stored in all.

@@ -2,7 +2,7 @@
 //! read a record alike.
 
 use crate::{
-    CLUSTER, ITEM,
+    CLUSTER, ITEM, in_each_language,
     instance::{Example, Language},
     share_servers,
     world::{INBOX_SQL, World},
@@ -10,20 +10,7 @@ use crate::{
 
 const ORDERS: u8 = 40;
 
-#[test]
-fn rust() {
-    roll_out(Language::Rust);
-}
-
-#[test]
-fn python() {
-    roll_out(Language::Python);
-}
-
-#[test]
-fn node() {
-    roll_out(Language::Node);
-}
+in_each_language!(roll_out);
 
 /// These build the packages of the last release from the git history.
 mod git_history {

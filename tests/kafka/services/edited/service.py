@@ -37,7 +37,7 @@ def print_liveness() -> None:
 
 
 logging.basicConfig(format="%(message)s")
-logging.getLogger("sequential_inbox").setLevel(logging.INFO)  # for "stopping"
+logging.getLogger("sequential_inbox").setLevel(logging.INFO)
 config = {"group.id": os.environ["GROUP"], **json.loads(os.environ["KAFKA_OPTIONS"])}
 if "metadata.broker.list" not in config:
     config["bootstrap.servers"] = os.environ["BROKERS"]
