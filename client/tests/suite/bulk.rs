@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     consumer::inbox,
+    ended::ENDED,
     setting::{Inbox, assert_stream, stream},
 };
 
@@ -38,6 +39,7 @@ async fn a_list_that_has_ended_its_transaction_does_not_run_again() {
     );
     let outcomes = consumer.process_batch(&messages).await.unwrap();
     assert_eq!(outcomes, [DeadLetter, DeadLetter, DeadLetter, NotTaken]);
+    assert_eq!((database.count("ledger"), database.count(ENDED)), (4, 3));
     assert_eq!(
         consumer.process_batch(&messages).await.unwrap(),
         [NotTaken; 4]

@@ -3,25 +3,17 @@
 use std::time::Duration;
 
 use inbox_test_support::Database;
-use postgres::{Client, Transaction};
+use postgres::Client;
 use sequential_inbox_client::{
     Error, Message,
     inbox::{self, Decision, Key, Recorded, Retries, TryClaim},
 };
 use serde_json::json;
 
-use crate::setting::{HOUR, Inbox, message, stream};
-
-/// Runs `work` in a new transaction.
-fn commit<T>(
-    client: &mut Client,
-    work: impl FnOnce(&mut Transaction<'_>) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let mut transaction = client.transaction().unwrap();
-    let result = work(&mut transaction)?;
-    transaction.commit().unwrap();
-    Ok(result)
-}
+use crate::{
+    key::commit,
+    setting::{HOUR, Inbox, message, stream},
+};
 
 #[test]
 fn plain_consumers() {
@@ -33,33 +25,25 @@ fn plain_consumers() {
             .run_sync(&mut transaction)
             .unwrap()
     );
-    let try_claim = |tx: &mut Transaction<'_>| inbox::try_claim("billing", "evt-1").run_sync(tx);
-    assert_eq!(commit(&mut other, try_claim).unwrap(), TryClaim::InFlight);
+    let try_claim = || inbox::try_claim("billing", "evt-1");
+    assert_eq!(commit(&mut other, try_claim()), TryClaim::InFlight);
     transaction.commit().unwrap();
-    assert_eq!(commit(&mut other, try_claim).unwrap(), TryClaim::Duplicate);
+    assert_eq!(commit(&mut other, try_claim()), TryClaim::Duplicate);
 
     let ids = ["evt-3", "evt-1", "\"\\{}'", "evt-3"];
-    let claims = commit(&mut client, |tx| {
-        inbox::claim_batch("billing", &ids).run_sync(tx)
-    });
-    assert_eq!(claims.unwrap(), [true, false, true, false]);
+    let claims = commit(&mut client, inbox::claim_batch("billing", &ids));
+    assert_eq!(claims, [true, false, true, false]);
 
     let attributes = json!({"invoice": 17});
-    let is_known =
-        |tx: &mut Transaction<'_>| inbox::annotate("billing", "evt-1", &attributes).run_sync(tx);
-    assert!(commit(&mut client, is_known).unwrap());
-    let known = commit(&mut client, |tx| {
-        inbox::lookup("billing", "evt-1").run_sync(tx)
-    })
-    .unwrap();
+    let annotate = inbox::annotate("billing", "evt-1", &attributes);
+    assert!(commit(&mut client, annotate));
+    let known = commit(&mut client, inbox::lookup("billing", "evt-1"));
     assert_eq!(
         (&*known[0].state, &known[0].attributes),
         ("CLAIMED", &Some(attributes))
     );
-    let unknown = commit(&mut client, |tx| {
-        inbox::lookup("billing", "evt-9").run_sync(tx)
-    });
-    assert!(unknown.unwrap().is_empty());
+    let unknown = commit(&mut client, inbox::lookup("billing", "evt-9"));
+    assert!(unknown.is_empty());
 }
 
 #[test]
@@ -72,14 +56,14 @@ fn a_shared_type_needs_its_sequence() {
         database.observer(),
         Message::new("a", "a", b"").context("c"),
     );
-    assert!(commit(&mut client, |tx| inbox::receive(&message).run_sync(tx)).is_err());
+    let ambiguous = inbox::receive(&message).run_sync(&mut client.transaction().unwrap());
+    assert!(ambiguous.is_err());
     for (call, decision) in [
         (inbox::receive_in("s", &message), Decision::Process),
         (inbox::try_receive_in("t", &message), Decision::Process),
         (inbox::receive_in("t", &message), Decision::Duplicate),
     ] {
-        let received = commit(&mut client, |tx| call.run_sync(tx));
-        assert_eq!(received.unwrap().decision, decision);
+        assert_eq!(commit(&mut client, call).decision, decision);
     }
 }
 
@@ -92,20 +76,19 @@ fn sequences() {
     );
     let mut client = database.observer();
     let [a, b] = ["a", "b"].map(|it| Message::new(it, it, b"\0\xff").context("c").key(b""));
-    let mut receive =
-        |message: &Message<'_>| commit(&mut client, |tx| inbox::receive(message).run_sync(tx));
-    let buffered = receive(&b).unwrap();
+    let mut receive = |message: &Message<'_>| commit(&mut client, inbox::receive(message));
+    let buffered = receive(&b);
     assert_eq!(
         (buffered.decision, buffered.released),
         (Decision::Buffered, false)
     );
-    let processed = receive(&a).unwrap();
+    let processed = receive(&a);
     assert_eq!(
         (processed.decision, processed.released),
         (Decision::Process, true)
     );
     assert_eq!(
-        receive(&Message::new("a", "x", b"")).unwrap().decision,
+        receive(&Message::new("a", "x", b"")).decision,
         Decision::Direct
     );
 
@@ -121,23 +104,17 @@ fn sequences() {
         (&b.payload, &b.key, buffered.record)
     );
     let late = Message::new("a", "late", b"").context("c");
-    let in_flight = commit(&mut database.observer(), |tx| {
-        inbox::try_receive(&late).run_sync(tx)
-    });
-    assert_eq!(in_flight.unwrap().decision, Decision::InFlight);
+    let in_flight = commit(&mut database.observer(), inbox::try_receive(&late));
+    assert_eq!(in_flight.decision, Decision::InFlight);
     transaction.rollback().unwrap();
 
-    let instance = commit(&mut client, |tx| inbox::sequence("s", "c").run_sync(tx)).unwrap();
+    let instance = commit(&mut client, inbox::sequence("s", "c"));
     assert_eq!(Some(instance), processed.instance);
     let minute = Some(Duration::from_secs(60));
     let fail = inbox::fail(&b, Some(instance), "no", minute);
-    assert!(commit(&mut client, |tx| fail.run_sync(tx)).unwrap());
-    assert!(
-        commit(&mut client, |tx| inbox::next("s", None).run_sync(tx))
-            .unwrap()
-            .is_none()
-    );
-    let known = commit(&mut client, |tx| inbox::lookup("b", "b").run_sync(tx)).unwrap();
+    assert!(commit(&mut client, fail));
+    assert!(commit(&mut client, inbox::next("s", None)).is_none());
+    let known = commit(&mut client, inbox::lookup("b", "b"));
     assert_eq!((&*known[0].state, known[0].attempts), ("FAILED", Some(1)));
 }
 
@@ -168,7 +145,7 @@ fn the_protocol() {
     };
     let fail = |client: &mut Client, message| {
         let call = inbox::record_failure("stream", message, "no", None, retries);
-        commit(client, |tx| call.run_sync(tx)).unwrap()
+        commit(client, call)
     };
 
     let mut transaction = client.transaction().unwrap();
@@ -180,14 +157,14 @@ fn the_protocol() {
     assert!(transaction.commit().is_err(), "`done` is missing");
     assert_eq!(fail(&mut client, &first), Recorded::Retry);
     for is_new in [true, false] {
-        let put = commit(&mut client, |tx| inbox::put("stream", &second).run_sync(tx));
-        assert_eq!(put.unwrap(), is_new);
+        let put = commit(&mut client, inbox::put("stream", &second));
+        assert_eq!(put, is_new);
     }
 
     let mut processed = Vec::new();
     let poll = || inbox::poll("stream", usize::MAX, Duration::from_secs(3600), retries);
     while processed.len() < 2 {
-        let due = commit(&mut client, |tx| poll().run_sync(tx)).unwrap();
+        let due = commit(&mut client, poll());
         assert!(!due.is_empty());
         for polled in due {
             let mut transaction = client.transaction().unwrap();
@@ -286,7 +263,7 @@ fn the_error_for_a_function_outside_the_search_path_names_in_schema() {
     let database = Database::as_in_the_readme();
     let claim = |schema| {
         let call = inbox::claim("billing", "evt-1").in_schema(schema);
-        commit(&mut database.observer(), |tx| call.run_sync(tx))
+        call.run_sync(&mut database.observer().transaction().unwrap())
     };
     for (schema, has_advice) in [(None, true), (Some("public"), false)] {
         let error = claim(schema).unwrap_err();
@@ -316,10 +293,7 @@ async fn g14_a_named_schema_is_quoted_and_need_not_be_in_the_search_path() {
 fn g1_the_failure_of_a_retry_is_not_recorded_after_a_resend_has_succeeded() {
     let database = Inbox::new();
     let mut client = database.database().observer();
-    let instance = commit(&mut client, |tx| {
-        inbox::sequence("orders", "order-1").run_sync(tx)
-    })
-    .unwrap();
+    let instance = commit(&mut client, inbox::sequence("orders", "order-1"));
     for (owner, key, instance) in [
         ("billing", Key::new("billing", "evt-1"), None),
         (
@@ -329,24 +303,23 @@ fn g1_the_failure_of_a_retry_is_not_recorded_after_a_resend_has_succeeded() {
         ),
     ] {
         let (sent, at_once) = (message("placed", "evt-1"), Some(Duration::ZERO));
-        commit(&mut client, |tx| {
-            key.claim().run_sync(tx)?;
-            key.fail_with("no", &sent, at_once).run_sync(tx)
-        })
-        .unwrap();
+        let mut transaction = client.transaction().unwrap();
+        for call in [key.claim(), key.fail_with("no", &sent, at_once)] {
+            call.run_sync(&mut transaction).unwrap();
+        }
+        transaction.commit().unwrap();
         let next = |client: &mut Client| {
             let mut rolled_back = client.transaction().unwrap();
             inbox::next(owner, None).run_sync(&mut rolled_back).unwrap()
         };
         let retry = next(&mut client).unwrap().message;
-        let fail =
-            |tx: &mut Transaction<'_>| inbox::fail(&retry, instance, "no", at_once).run_sync(tx);
-        assert!(commit(&mut client, fail).unwrap());
+        let fail = || inbox::fail(&retry, instance, "no", at_once);
+        assert!(commit(&mut client, fail()));
         assert_eq!(next(&mut client).unwrap().message.attempts, 2);
 
-        assert!(commit(&mut client, |tx| key.claim().run_sync(tx)).unwrap());
-        assert!(!commit(&mut client, fail).unwrap());
+        assert!(commit(&mut client, key.claim()));
+        assert!(!commit(&mut client, fail()));
         assert_eq!(next(&mut client), None);
-        assert!(!commit(&mut client, |tx| key.claim().run_sync(tx)).unwrap());
+        assert!(!commit(&mut client, key.claim()));
     }
 }

@@ -24,6 +24,7 @@ use tracing_subscriber::{Registry, registry::LookupSpan};
 
 use crate::{
     consumer::{inbox, run_payload},
+    proxy::Bb8,
     setting::{Inbox, stream},
 };
 
@@ -191,7 +192,6 @@ async fn without_concurrency_the_workers_can_have_the_whole_pool() {
 /// Others hold the pool's connections: at first all, and then all but one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_of_the_pool_is_an_error_only_if_no_task_has_a_connection() {
-    type Bb8 = bb8::Pool<PostgresConnectionManager<NoTls>>;
     async fn handler(_: &mut Transaction<'_>, _: &Message<'_>, pool: Bb8) -> Result<()> {
         // Both tasks of the first call time out, and one of the second.
         while pool.state().statistics.get_timed_out < 3 {

@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     consumer::{self, inbox, sqlx_pool},
-    setting::{Inbox, message, stream, write, write_all},
+    setting::{Inbox, message, stream, write},
 };
 
-const ENDED: &str =
+pub const ENDED: &str =
     "inbox_dead_letters WHERE attempts = 1 AND last_error ~ 'has ended its transaction'";
 
 /// The id says what it does after its write. A conflict would repeat the transaction at once.
@@ -52,23 +52,6 @@ async fn whatever_follows_a_rollback_ends_in_a_dead_letter() {
     }
     assert_eq!(database.ledger(), ids);
     assert_eq!(database.count(ENDED), 4);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_bulk_handler_has_ended_it_for_all_messages() {
-    async fn handler(
-        db: &mut Transaction<'_>,
-        list: &[Message<'_>],
-        (): (),
-    ) -> Result<(), HandlerError> {
-        db.batch_execute("ROLLBACK").await?;
-        write_all(db, list, None).await
-    }
-    let database = Inbox::with_stream();
-    let consumer = inbox(database.pool(1)).bulk_consumer("stream", handler, ());
-    let outcomes = consumer.process_batch(&stream(3, 3)).await.unwrap();
-    assert_eq!(outcomes, [Outcome::DeadLetter; 3]);
-    assert_eq!((database.count("ledger"), database.count(ENDED)), (3, 3));
 }
 
 /// If `begin()` is dropped before the server has answered, sqlx rolls back two levels. It is repeated in

@@ -18,7 +18,8 @@ const SEQUENCES: &str = r#"
     SELECT inbox_declare_sequence('position', ordering => 'position');
     SELECT inbox_declare_sequence('arrival', ordering => 'arrival')"#;
 
-fn commit<T>(client: &mut Client, call: Call<'_, T>) -> T {
+/// Runs the call in a transaction of its own.
+pub fn commit<T>(client: &mut Client, call: Call<'_, T>) -> T {
     let mut transaction = client.transaction().unwrap();
     let result = call.run_sync(&mut transaction).unwrap();
     transaction.commit().unwrap();

@@ -3,7 +3,10 @@
 use inbox_test_support::{Database, inbox::Session};
 use serde_json::json;
 
-use crate::{CRASH, Console, assert_cards, assert_says, browser::Browser, cards, cluster, visible};
+use crate::{
+    CRASH, Console, assert_cards, assert_says, browser::Browser, cards, cluster, console_after,
+    visible,
+};
 
 /// Checks that these errors fall into these groups, and that each button acts on exactly one of them.
 fn assert_groups(groups: &[&[&str]]) {
@@ -154,8 +157,7 @@ fn the_overview_warns_while_housekeeping_does_not_run() {
 
 #[test]
 fn cards_are_sorted_by_what_they_hold_up_and_small_groups_fold() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         r#"SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
                inbox_declare_sequence('audit', ordering => 'arrival', on_failure => 'skip'),
                inbox_declare_sequence('ledger', ordering => 'position');
@@ -174,7 +176,6 @@ fn cards_are_sorted_by_what_they_hold_up_and_small_groups_fold() {
            UPDATE sequenced_message SET state_changed_at = now() + interval '1 hour' * CASE message_type WHEN 'ledger' THEN -1 ELSE 1 END
            WHERE state = 'READY'"#,
     );
-    let console = Console::new(&database, &[]);
     assert_cards(
         &console,
         &[
@@ -249,14 +250,12 @@ fn many_blocking_errors_fold_but_a_poison_message_does_not() {
 
 #[test]
 fn each_retry_of_many_offers_ten_first() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (database, console) = console_after(
         "SELECT inbox_declare_sequence('mail', ordering => 'arrival', on_failure => 'skip');
          SELECT inbox_record_failure('mail', 'other', 'd', '', 'bounced', max_attempts => 1);
          SELECT inbox_record_failure('mail', n::text, 'c', '', 'timeout', max_attempts => 1)
          FROM generate_series(1, 50) AS n",
     );
-    let console = Console::new(&database, &[]);
     let browser = Browser::new();
     let retried =
         "SELECT array_agg(idempotence_id ORDER BY id) FROM inbox_messages WHERE status <> 'dead'";
@@ -282,13 +281,11 @@ fn each_retry_of_many_offers_ten_first() {
 
 #[test]
 fn no_page_invites_to_retry_a_poison_message() {
-    let database = Database::on(cluster());
-    database.execute(&format!(
+    let (database, console) = console_after(&format!(
         "{CRASH} SELECT inbox_declare_sequence('scan', ordering => 'arrival');
          SELECT inbox_put('scan', 'huge', 'c', 'a zip bomb'); CALL pg_temp.crash('scan');
          CREATE ROLE day_watch LOGIN; SELECT inbox_grant('day_watch', 'monitor')"
     ));
-    let console = Console::new(&database, &[]);
     let browser = Browser::new();
     for path in [
         "/",

@@ -9,7 +9,7 @@ use std::{
 
 use inbox_test_support::Database;
 
-use crate::{Console, cluster, shop};
+use crate::{Console, cluster, console_after, shop};
 
 #[test]
 fn a_large_form_is_refused() {
@@ -81,13 +81,11 @@ fn half_a_request_does_not_keep_its_connection() {
 
 #[test]
 fn a_message_type_may_contain_a_comma() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         r#"SELECT inbox_declare_sequence('order', '1 day', '[{"type": "a, b"},
                {"type": "c", "releaseCondition": {"predecessor": "a, b"}}]');
            SELECT inbox_receive('c', '1', 'order-1')"#,
     );
-    let console = Console::new(&database, &[]);
     let (_, page) = console.get("/contexts/1");
     let answer = "It waits for <strong><bdi>a, b</bdi></strong>, which <bdi>has not arrived</bdi>";
     assert!(page.contains(answer), "{page}");

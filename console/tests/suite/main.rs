@@ -123,6 +123,14 @@ fn shop() -> Database {
     database
 }
 
+/// Runs the statements in a new database, and then starts a console.
+fn console_after(statements: &str) -> (Database, Console) {
+    let database = Database::on(cluster());
+    database.execute(statements);
+    let console = Console::new(&database, &[]);
+    (database, console)
+}
+
 /// Returns the text of each card of the overview.
 fn cards(console: &Console) -> Vec<String> {
     let (status, page) = console.get("/");
@@ -433,13 +441,11 @@ fn a_question_names_its_target_and_what_happens_next() {
 
 #[test]
 fn a_failure_holds_back_its_context_by_arrival() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         "SELECT inbox_declare_sequence('customer', ordering => 'arrival');
          SELECT inbox_fail('customer', 'm2', inbox_sequence('customer', 'c7'), 'no such street');
          SELECT inbox_receive('customer', 'm3', 'c7')",
     );
-    let console = Console::new(&database, &[]);
     let browser = Browser::new();
     browser.open(&console.url("/contexts?search=c7"));
     browser.wait_for("It waits for customer m2, which has failed (no such street).");

@@ -8,7 +8,7 @@ use inbox_test_support::{Database, wait_for};
 use crate::{
     CRASH, Console, assert_cards, assert_says,
     browser::Browser,
-    cluster,
+    cluster, console_after,
     growth::{blocks, database},
     inspect, named, shop,
     trials::succeed,
@@ -170,14 +170,12 @@ fn a_search_for_a_text_is_bounded_and_says_so() {
 
 #[test]
 fn too_many_failures_are_not_grouped_by_error() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         "INSERT INTO sequenced_message (message_type, idempotence_id, state, attempts, last_error, payload)
          SELECT 'mail', n, 'FAILED', 1, CASE n WHEN 0 THEN 'bounced' ELSE 'timeout' END, ''
          FROM generate_series(0, 100000) AS n;
          ANALYZE sequenced_message",
     );
-    let console = Console::new(&database, &[]);
     let (_, page) = console.get("/");
     assert!(
         page.contains("too many to group") && page.contains(">Retry 100,001<"),

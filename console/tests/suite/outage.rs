@@ -2,22 +2,20 @@
 
 use std::{fs, process::Stdio};
 
-use inbox_test_support::{Database, wait_for};
+use inbox_test_support::wait_for;
 use serde_json::{Value, json};
 
-use crate::{Console, browser::Browser, cluster, field, shop, visible};
+use crate::{Console, browser::Browser, console_after, field, shop, visible};
 
 #[test]
 fn a_skipped_position_is_never_shown_as_processed() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (database, console) = console_after(
         r#"SELECT inbox_declare_sequence('stream', ordering => 'position'),
                inbox_declare_sequence('ends', messages => '[{"type": "e"}, {"type": "end", "final": true}]', ordering => 'position');
            SELECT inbox_put(name, n::text, name, type => 'e', "position" => n, payload_text => '')
            FROM unnest('{stream,ends}'::text[]) AS name, unnest('{1,3,4,5}'::bigint[]) AS n ORDER BY name DESC, n;
            SELECT inbox_next(id) FROM sequence_instance"#,
     );
-    let console = Console::new(&database, &[]);
     let page = |id: i64| visible(&console.get(&format!("/contexts/{id}")).1);
     for id in [1, 3] {
         assert!(
@@ -45,15 +43,13 @@ fn a_skipped_position_is_never_shown_as_processed() {
 
 #[test]
 fn a_failed_position_is_no_gap() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         r#"SELECT inbox_declare_sequence('ledger', ordering => 'position');
            SELECT inbox_record_failure('ledger', '1', 'a', "position" => 1, payload_text => '', max_attempts => 1),
                inbox_put('ledger', '2', 'a', "position" => 2, payload_text => '');
            SELECT inbox_put('ledger', 'gap ' || n, n::text, "position" => 4, payload_text => '')
            FROM generate_series(1, 5) AS n"#,
     );
-    let console = Console::new(&database, &[]);
     let page = visible(&console.get("/contexts/1").1);
     assert!(
         page.contains("Retry 1 failed message Unprocessed"),
@@ -85,12 +81,10 @@ fn retrying_a_group_returns_to_the_remaining_ones() {
 
 #[test]
 fn a_long_error_leaves_room_for_the_first_column() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         "SELECT inbox_record_failure('notifications', 'event-' || word, payload_text => '', error => repeat(word, 99), max_attempts => 1)
          FROM unnest('{timeout,\"no route \"}'::text[]) AS word",
     );
-    let console = Console::new(&database, &[]);
     let browser = Browser::new();
     browser.open(&console.url("/messages?status=dead"));
     let lines = "return [...document.querySelectorAll('tbody th > bdi, tbody th a > bdi')].map(it => it.getClientRects().length)";
@@ -122,13 +116,11 @@ fn the_overview_has_a_rate_without_the_extension() {
 /// A retry inserts the claim that the failure has deleted, and PostgreSQL counts that like a new one.
 #[test]
 fn the_rate_of_claims_does_not_call_a_retry_new() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (database, console) = console_after(
         "SELECT inbox_declare_sequence('mail', ordering => 'arrival');
          SELECT inbox_record_failure('mail', n::text, n::text, '', max_attempts => 1) FROM generate_series(1, 20) AS n;
          SELECT pg_stat_force_next_flush()",
     );
-    let console = Console::new(&database, &[]);
     console.get("/");
     database.execute("SELECT inbox_retry(id) FROM inbox_dead_letters");
     let page = wait_for("a rate", || {

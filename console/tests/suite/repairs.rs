@@ -2,7 +2,7 @@
 
 use inbox_test_support::{Database, inbox::Session};
 
-use crate::{Console, assert_says, browser::Browser, cluster, inspect};
+use crate::{Console, assert_says, browser::Browser, cluster, console_after, inspect};
 
 const CONDITIONS: &str = r#"messages => '[
     {"type": "delivered", "releaseCondition": {"predecessor": "shipped"}},
@@ -149,12 +149,10 @@ fn each_button_that_forces_many_keeps_their_order() {
 #[test]
 fn bulk_retries_leave_out_messages_without_an_id() {
     const REASON: &str = "Bulk retries leave out 12 messages without a usable id";
-    let database = Database::on(cluster());
-    database.execute(
+    let (database, console) = console_after(
         "SELECT inbox_declare_sequence('orders', ordering => 'arrival');
          SELECT inbox_record_failure('orders', '', 'order-' || n, '') FROM generate_series(1, 12) AS n",
     );
-    let console = Console::new(&database, &[]);
     for path in ["/", "/messages?status=dead"] {
         assert_says(console.get(path), REASON);
         assert!(!console.get(path).1.contains("name=\"retry\" value=\"all\""));

@@ -2,18 +2,15 @@
 
 use inbox_test_support::Database;
 
-use crate::{Console, assert_says, cluster};
+use crate::{Console, assert_says, console_after};
 
 /// Dead letters whose contexts and ids resemble `order-4711` and `e1`.
 fn orders() -> (Database, Console) {
-    let database = Database::on(cluster());
-    database.execute(
+    console_after(
         "SELECT inbox_declare_sequence('orders', ordering => 'arrival');
          SELECT inbox_record_failure('orders', id, context, '', 'card was refused', max_attempts => 1)
          FROM (VALUES ('e1', 'order-4711'), ('e10', 'order-47110'), ('77c1-4711-4750', 'order-93')) AS m (id, context)",
-    );
-    let console = Console::new(&database, &[]);
-    (database, console)
+    )
 }
 
 #[test]

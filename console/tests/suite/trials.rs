@@ -4,7 +4,8 @@ use inbox_test_support::{Database, inbox::Session};
 use serde_json::{Value, json};
 
 use crate::{
-    CRASH, Console, assert_cards, browser::Browser, cards, cluster, inspect_both, visible,
+    CRASH, Console, assert_cards, browser::Browser, cards, cluster, console_after, inspect_both,
+    visible,
 };
 
 /// What the buttons on the card of the timeouts act on.
@@ -238,15 +239,13 @@ fn a_plain_message_is_followed_through_a_pause_and_into_a_new_record() {
 
 #[test]
 fn a_trial_speaks_only_for_its_cause_and_its_list() {
-    let database = Database::on(cluster());
-    database.execute(
+    let (_database, console) = console_after(
         "SELECT inbox_declare_sequence('mail', ordering => 'arrival', on_failure => 'skip');
          SELECT inbox_record_failure('mail', n::text, 'c', '', CASE WHEN n <= 30 THEN 'timeout' ELSE 'bounced' END,
              max_attempts => 1)
          FROM generate_series(1, 50) AS n;
          SELECT inbox_record_failure('sms', '1', payload_text => '', error => 'timeout', max_attempts => 1)",
     );
-    let console = Console::new(&database, &[]);
     let paths = [
         "/",
         "/messages?status=dead",

@@ -1,18 +1,9 @@
 //! A page tells the truth.
 
-use inbox_test_support::Database;
-
 use crate::{
-    Console, assert_says, browser::Browser, buttons::stuck_orders, cluster, inspect_both, visible,
-    workers::with_workers,
+    Console, assert_says, browser::Browser, buttons::stuck_orders, cluster, console_after,
+    inspect_both, visible, workers::with_workers,
 };
-
-fn console_after(statements: &str) -> (Database, Console) {
-    let database = Database::on(cluster());
-    database.execute(statements);
-    let console = Console::new(&database, &[]);
-    (database, console)
-}
 
 fn text_of(browser: &Browser, selector: &str) -> String {
     let script = format!("return document.querySelector('{selector}')?.innerText ?? ''");
