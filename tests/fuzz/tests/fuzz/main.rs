@@ -30,24 +30,7 @@ fn violations(summary: &Summary) -> String {
     summary.violations.values().cloned().collect()
 }
 
-fn check_the_extension(seeds: Range<u64>, least_takes: i64) {
-    let summary = run(seeds, Installation::Extension, None);
-    let violations = violations(&summary);
-    assert!(violations.is_empty(), "{violations}");
-    assert!(
-        summary.compiled_takes > least_takes && summary.forwarded_takes > least_takes,
-        "{summary:?}"
-    );
-}
-
-fn check_inbox_sql(seeds: Range<u64>) {
-    let violations = violations(&run(seeds, INBOX_SQL.into(), None));
-    assert!(violations.is_empty(), "{violations}");
-}
-
-fn compare_editions(seeds: Range<u64>) {
-    let summary = run(seeds, Installation::Extension, Some(INBOX_SQL.into()));
-    let violations = violations(&summary);
-    assert!(violations.is_empty(), "{violations}");
-    assert!(summary.compiled_percent() > 50, "{summary:?}");
+#[track_caller]
+fn assert_clean(summary: &Summary) {
+    assert!(summary.violations.is_empty(), "{}", violations(summary));
 }

@@ -1,6 +1,6 @@
 //! The runs with fixed seeds, and the tests of the fuzzer itself.
 
-use std::{collections::BTreeSet, fs};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use inbox_fuzz::{
     generate::{self, Api},
@@ -10,39 +10,50 @@ use inbox_fuzz::{
 };
 use inbox_test_support::releases::inbox_sql_of;
 
-use crate::{INBOX_SQL, check_inbox_sql, check_the_extension, compare_editions, run, violations};
+use crate::{INBOX_SQL, assert_clean, run, violations};
 
-/// Returns the `inbox.sql` of a released version, as a temporary file.
-fn released(version: &str) -> tempfile::TempPath {
+/// Writes an installation into a temporary file.
+fn file(sql: &str) -> tempfile::TempPath {
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&file, inbox_sql_of(version)).unwrap();
+    fs::write(&file, sql).unwrap();
     file.into_temp_path()
+}
+
+fn inbox_sql() -> String {
+    fs::read_to_string(INBOX_SQL).unwrap()
+}
+
+fn from(file: &Path) -> Installation {
+    Installation::File(file.into())
 }
 
 #[test]
 fn the_extension_keeps_its_guarantees() {
-    check_the_extension(1..201, 30);
+    let summary = run(1..201, Installation::Extension, None);
+    assert_clean(&summary);
+    assert!(
+        summary.compiled_takes > 30 && summary.forwarded_takes > 30,
+        "{summary:?}"
+    );
 }
 
 #[test]
 fn inbox_sql_keeps_its_guarantees() {
-    check_inbox_sql(1..201);
+    assert_clean(&run(1..201, INBOX_SQL.into(), None));
 }
 
 #[test]
 fn both_editions_treat_ordinary_traffic_alike() {
-    compare_editions(1..41);
+    let summary = run(1..41, Installation::Extension, Some(INBOX_SQL.into()));
+    assert_clean(&summary);
+    assert!(summary.compiled_percent() > 50, "{summary:?}");
 }
 
 /// In this inbox, `inbox_take` sets no commit guard.
 #[test]
 fn a_broken_guarantee_is_found() {
-    let inbox = fs::read_to_string(INBOX_SQL).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let broken = folder.path().join("broken.sql");
-    fs::write(&broken, inbox.replace("CURSOR WITH HOLD", "CURSOR")).unwrap();
-
-    let violations = violations(&run(1..201, Installation::File(broken), None));
+    let broken = file(&inbox_sql().replace("CURSOR WITH HOLD", "CURSOR"));
+    let violations = violations(&run(1..201, from(&broken), None));
     assert!(
         violations.contains("committed without inbox_done()"),
         "{violations}"
@@ -51,21 +62,13 @@ fn a_broken_guarantee_is_found() {
 
 #[test]
 fn the_ordinary_path_has_the_results_of_the_general_path() {
-    let folder = tempfile::tempdir().unwrap();
-    let general = folder.path().join("general.sql");
-    let turn_off = include_str!("../../../support/general_path.sql");
-    fs::write(&general, fs::read_to_string(INBOX_SQL).unwrap() + turn_off).unwrap();
-
-    let summary = run(1..41, INBOX_SQL.into(), Some(Installation::File(general)));
-    let violations = violations(&summary);
-    assert!(violations.is_empty(), "{violations}");
+    let general = file(&(inbox_sql() + include_str!("../../../support/general_path.sql")));
+    assert_clean(&run(1..41, INBOX_SQL.into(), Some(from(&general))));
 }
 
 /// Each fault shows in only one way. The traffic must reach it, and the report must be short.
 #[test]
 fn a_planted_difference_is_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let broken = folder.path().join("broken.sql");
     for (change, rule) in [
         ("RAISE division_by_zero", "different answers"),
         ("NEW.created_at := '2000-01-01'", "different views"),
@@ -75,12 +78,8 @@ fn a_planted_difference_is_found() {
             "CREATE FUNCTION fault() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {change}; RETURN NEW; END $$;
              CREATE TRIGGER fault BEFORE INSERT ON sequence_instance FOR EACH ROW EXECUTE FUNCTION fault();"
         );
-        fs::write(&broken, fs::read_to_string(INBOX_SQL).unwrap() + &fault).unwrap();
-        let summary = run(
-            1..4,
-            Installation::Extension,
-            Some(Installation::File(broken.clone())),
-        );
+        let broken = file(&(inbox_sql() + &fault));
+        let summary = run(1..4, Installation::Extension, Some(from(&broken)));
         assert_eq!(Vec::from_iter(summary.violations.keys()), [rule]);
         let report = violations(&summary);
         assert!(report.lines().count() < 8, "{report}");
@@ -96,9 +95,7 @@ fn statements() -> BTreeSet<String> {
 /// transaction, so the procedure `inbox_retry_all` is called step by step.
 #[test]
 fn every_function_is_called() {
-    let inbox = fs::read_to_string(INBOX_SQL)
-        .unwrap()
-        .replace("PROCEDURE", "FUNCTION");
+    let inbox = inbox_sql().replace("PROCEDURE", "FUNCTION");
     let called = String::from_iter(statements()) + include_str!("../../src/setup.sql");
     let called = called.replace("_inbox_retry_dead_letter(", "inbox_retry_all(");
     let functions = inbox
@@ -180,7 +177,7 @@ fn known_faults_are_recognized() {
     let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
     assert_eq!(
-        broken_by(released("0.4.0").to_str().unwrap()),
+        broken_by(file(inbox_sql_of("0.4.0")).to_str().unwrap()),
         faults.map(|(rule, _)| Some(rule.to_owned()))
     );
     assert_eq!(broken_by(INBOX_SQL), [None, None, None, None]);
@@ -250,7 +247,10 @@ fn known_faults_of_the_protocol_are_recognized() {
     .unzip();
     let broken_by = |file: &str| replay(&file.into(), &histories).unwrap();
 
-    assert_eq!(broken_by(released("0.5.0").to_str().unwrap()), rules);
+    assert_eq!(
+        broken_by(file(inbox_sql_of("0.5.0")).to_str().unwrap()),
+        rules
+    );
     assert_eq!(broken_by(INBOX_SQL), vec![None; rules.len()]);
 }
 
@@ -262,9 +262,7 @@ fn a_broken_pause_or_postponement_is_recognized() {
         DROP FUNCTION inbox_postpone(text, text, text, bytea, interval, text, bigint, bytea, jsonb, text) CASCADE;
         CREATE FUNCTION inbox_postpone(c text, id text, k text, p bytea, delay interval, type text) RETURNS text
         LANGUAGE sql RETURN inbox_record_failure(c, id, k, p, backoff => '0');";
-    let folder = tempfile::tempdir().unwrap();
-    let broken = folder.path().join("broken.sql");
-    fs::write(&broken, fs::read_to_string(INBOX_SQL).unwrap() + faults).unwrap();
+    let broken = file(&(inbox_sql() + faults));
     let sent = (Message::find("u", "u1").unwrap(), "c1");
     let take = Call::Deliver(sent, Via::Take);
     let (rules, histories): (Vec<_>, Vec<History>) = [
@@ -286,8 +284,5 @@ fn a_broken_pause_or_postponement_is_recognized() {
     })
     .unzip();
 
-    assert_eq!(
-        replay(&Installation::File(broken), &histories).unwrap(),
-        rules
-    );
+    assert_eq!(replay(&from(&broken), &histories).unwrap(), rules);
 }
