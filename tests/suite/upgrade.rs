@@ -11,7 +11,7 @@ use inbox_test_support::{
     retention::claim,
 };
 
-use crate::installing::UPDATE;
+use crate::installing::{MOVE, UPDATE, assert_same};
 
 /// Describes every object of the extension. The order of creation and of a table's columns makes no difference.
 const CATALOG: &str = "
@@ -70,12 +70,7 @@ fn equals_a_new_one<'a>(releases: impl IntoIterator<Item = &'a Release>) {
         let database = with_version(release.version);
         database.execute(UPDATE);
         let upgraded = catalog(&mut Session::new(&database));
-        let differences: Vec<_> = upgraded.symmetric_difference(&new).collect();
-        assert!(
-            differences.is_empty(),
-            "{}: {differences:#?}",
-            release.version
-        );
+        assert_same(&upgraded, &new, release.version);
     }
 }
 
@@ -155,8 +150,7 @@ mod slow {
                     "{install}; {UPDATE}"
                 ))))
             });
-        let differences: Vec<_> = upgraded.symmetric_difference(&new).collect();
-        assert!(differences.is_empty(), "{differences:#?}");
+        assert_same(&upgraded, &new, "the real extension");
     }
 
     /// Postgres refuses to drop what a view reads. The upgrade names such a view if it must drop the object.
@@ -242,44 +236,36 @@ fn g13_a_newer_inbox_sql_keeps_every_message() {
 #[test]
 fn g13_an_inbox_moves_to_the_extension_and_back() {
     let database = Database::bare();
-    let in_schema = |sql: &str| {
-        let mut client = database.observer();
-        client
-            .batch_execute("SET search_path = \"in box\"")
-            .unwrap();
-        client.batch_execute(sql)
-    };
     database.execute(&format!(
         "CREATE SCHEMA \"in box\"; ALTER DATABASE {} SET search_path = \"in box\"",
         database.name()
     ));
     // These do not belong to the inbox.
-    in_schema("CREATE TABLE inbox_letters (); CREATE FUNCTION inbox_count() RETURNS int RETURN 1;")
-        .unwrap();
-    in_schema(INBOX_SQL).unwrap();
-    in_schema(
+    database.execute(
+        "CREATE TABLE inbox_letters (); CREATE FUNCTION inbox_count() RETURNS int RETURN 1;",
+    );
+    database.execute(INBOX_SQL);
+    database.execute(
         "SELECT inbox_claim('billing', 'm');
          SELECT inbox_declare_sequence('s', '1 day', '[{\"type\": \"a\"},
              {\"type\": \"b\", \"releaseCondition\": {\"predecessor\": \"a\"}}]');
          SELECT inbox_receive('b', '1', 'context', 'payload')",
-    )
-    .unwrap();
-    in_schema(INBOX_SQL).unwrap();
+    );
+    database.execute(INBOX_SQL);
 
-    in_schema("CREATE EXTENSION sequential_inbox VERSION 'unpackaged'; ALTER EXTENSION sequential_inbox UPDATE").unwrap();
+    database.execute(MOVE);
     let new = catalog(&mut Session::new(&with_version(env!("CARGO_PKG_VERSION"))));
     let moved = catalog(&mut Session::new(&database));
-    let differences: Vec<_> = moved.symmetric_difference(&new).collect();
-    assert!(differences.is_empty(), "{differences:#?}");
+    assert_same(&moved, &new, "the moved inbox");
     let is_public =
         "SELECT has_function_privilege('public', '\"in box\".inbox_count()', 'EXECUTE')";
     assert!(database.value::<bool>(is_public));
-    let error = in_schema(INBOX_SQL).unwrap_err();
+    let error = database.observer().batch_execute(INBOX_SQL).unwrap_err();
     assert_eq!(server_error(&error).code().code(), "42710");
 
-    in_schema("SELECT inbox_receive('a', '1', 'context')").unwrap();
-    in_schema(include_str!("../../sql/move/from-extension.sql")).unwrap();
-    in_schema(INBOX_SQL).unwrap();
+    database.execute("SELECT inbox_receive('a', '1', 'context')");
+    database.execute(include_str!("../../sql/move/from-extension.sql"));
+    database.execute(INBOX_SQL);
     let mut session = Session::new(&database);
     assert!(!claim(&mut session, "m"));
     let next = "SELECT convert_from(payload, 'UTF8') FROM inbox_next(consumers => '{s}')";
@@ -347,7 +333,7 @@ fn a_superuser_owns_a_moved_inbox() {
         session.run("SET ROLE inbox_owner; SELECT inbox_claim('billing', 'm2'), inbox_release('billing', 'm2')");
         assert!(!claim(&mut session, "m"));
     };
-    database.execute("CREATE EXTENSION sequential_inbox VERSION 'unpackaged'; ALTER EXTENSION sequential_inbox UPDATE");
+    database.execute(MOVE);
     expect_no_owner();
     database.execute(include_str!("../../sql/move/from-extension.sql"));
     database.execute(INBOX_SQL);

@@ -30,8 +30,7 @@ step l_stored   { SELECT context_id, (SELECT count(*) FROM inbox_claims c WHERE 
 permutation o_begin o_sequence t_receive o_commit l_stored
 permutation o_begin o_sequence t_receive o_rollback l_stored
 
-# An instance is deleted while a message is claimed for it. The claim fails, or is deleted, too.
-permutation o_begin o_delete t_claim o_commit
+# The deletion of an instance waits for a claim, and deletes that, too. housekeeping.spec has the other order.
 permutation t_begin t_claim o_delete t_commit l_stored
 
 # The first message waits for a new declaration, and follows it.

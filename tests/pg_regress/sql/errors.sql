@@ -72,6 +72,3 @@ CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE ''broken
 CREATE TRIGGER fail BEFORE DELETE ON sequenced_message FOR EACH ROW EXECUTE FUNCTION fail();
 \set VERBOSITY terse
 SELECT inbox_claim_batch('errors', '{trigger}');
-
-DROP FUNCTION state_with, fail CASCADE;
-DELETE FROM sequence_instance WHERE name = 'errors';

@@ -82,5 +82,6 @@ SELECT takes('steps', 'b1'), ages('15 days'), takes('steps', 'b2'), stores('step
 ROLLBACK TO clean;
 
 -- In a line that goes on, a dead letter that was passed expires by itself. In a sequence that ends, it stays with its instance.
-SELECT dies('line_skip', 'passed'), puts('line_skip', 'ready'), dies('ends_skip', 'n1'), inbox_pause('ends_skip'), ages('31 days');
+SELECT dies('line_skip', 'passed'), dies('ends_skip', 'n1'), inbox_pause('ends_skip'), puts('line_skip', 'young'), ages('29 days'),
+    dies('line_skip', 'young'), puts('line_skip', 'next'), ages('2 days'), works('line_skip');
 ROLLBACK;

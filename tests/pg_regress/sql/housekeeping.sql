@@ -116,5 +116,4 @@ SELECT inbox_declare_sequence('kept', '1 day', '[{"type": "k1"}]', expiry_grace 
 CALL let_time_pass('25 hours');
 SELECT h.* FROM generate_series(1, 3) AS n, inbox_housekeeping(2 + 0 * n) AS h (closed, expired, removed, rotated, more);
 
-DROP PROCEDURE let_time_pass, claim_daily, note_changes;
 SELECT * FROM inbox_check();

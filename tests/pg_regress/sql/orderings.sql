@@ -70,6 +70,7 @@ SELECT FROM inbox_housekeeping();
 SELECT idempotence_id, state, last_error, jsonb_array_length(errors) FROM sequenced_message WHERE message_type = 'or_stream' ORDER BY id;
 
 -- The second claims that 0.5.0 made for a position stream with a long retention count for that long.
+-- Today's stream makes none, or the INSERT would fail.
 SELECT count(got('or_long', md5(n::text), 'long', n)) FROM generate_series(1, 100) AS n;
 INSERT INTO sequential_inbox_idempotence (message_type, idempotence_id, sequence_instance_id, created_at, processed_at)
     SELECT 'or_long', id, inbox_sequence('or_long', 'long'), '2000-01-01', now() - CASE WHEN id > 'd' THEN 91 ELSE 89 END * interval '1 day'
@@ -107,4 +108,3 @@ SELECT inbox_fail('or_updated', 'moved', inbox_sequence('or_kept', 'k')), got('o
 SELECT inbox_declare_sequence('or_ignored', messages => '[{"type": "or_ignored", "keepOrder": true, "optional": true}]', ordering => 'arrival');
 
 SELECT * FROM inbox_check();
-DELETE FROM sequence_instance WHERE name ~ '^or_';

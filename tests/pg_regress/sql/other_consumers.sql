@@ -7,6 +7,7 @@
 -- The claim of a type that another sequence has raises an error. If no sequence declares the type, that needs a shared id.
 SELECT state, message FROM error_of($$SELECT inbox_claim('steps.a', 'a1', inbox_sequence('queue', 'k'))$$);
 SELECT state FROM error_of($$SELECT inbox_try_claim('line', 'a1', inbox_sequence('queue', 'k'))$$);
+SELECT state FROM error_of($$SELECT takes('numbers', 'n1'), inbox_claim('numbers', 'n1', inbox_sequence('queue', 'k'))$$);
 SELECT inbox_claim('loose', 'done', inbox_sequence('steps', 'k')), inbox_fail('loose', 'failed', inbox_sequence('steps', 'k')),
     inbox_claim('loose', 'done', inbox_sequence('steps', 'l')), inbox_claim('loose', 'new', inbox_sequence('steps_skip', 'k'));
 SELECT e.state, e.message FROM (VALUES ('claim', 'done'), ('claim', 'failed'), ('fail', 'failed')) AS v (verb, id),

@@ -86,5 +86,3 @@ SELECT rotated FROM inbox_housekeeping();
 SELECT count(*) FROM inbox_claim_run;
 CALL inbox_run_housekeeping();
 SELECT count(*) FROM inbox_claim_returned;
-DROP TABLE ring_before;
-DROP PROCEDURE pack;

@@ -122,5 +122,4 @@ ROLLBACK;
 SELECT i.indexrelid::regclass FROM pg_index i JOIN pg_attribute a ON a.attrelid = i.indrelid AND a.attnotnull
     WHERE strpos(pg_get_expr(i.indpred, i.indrelid), format('(%I IS NOT NULL)', a.attname)) > 0;
 
-ALTER TABLE sequence_instance RESET (autovacuum_enabled);
 SELECT * FROM inbox_check();

@@ -48,19 +48,6 @@ fn fail_with_retry(session: &mut Session, message_type: &str, id: &str, context:
     instance
 }
 
-/// Moves every time that the database has stored into the past.
-fn let_time_pass(session: &mut Session, interval: &str) {
-    let updates: String = session.value(
-        "SELECT string_agg(format('UPDATE ONLY %s SET %I = %2$I - interval %L',
-             attrelid::regclass, attname, $1::text), ';')
-         FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
-         WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace
-           AND atttypid = 'timestamptz'::regtype AND NOT attisdropped",
-        &[&interval],
-    );
-    session.run(&updates);
-}
-
 /// A failed message was resent under another context and waited there. A retry in the first context
 /// marked it as processed, and no handler ever saw it.
 #[test]
@@ -118,7 +105,7 @@ fn a_failure_that_a_resend_has_resolved_does_not_come_back() {
         assert!(claim(&mut session, "m"));
 
         for _ in 0..3 {
-            let_time_pass(&mut session, "7 days");
+            crate::session::Session::new(&database).let_time_pass("7 days");
             housekeep(&mut session);
         }
         let claims: i64 = database.value("SELECT count(*) FROM inbox_claims");

@@ -109,14 +109,6 @@ fn g9_claims_outlive_the_declaration_of_their_stream() {
 }
 
 #[test]
-fn g9_a_dropped_stream_does_not_hold_the_ring_for_ever() {
-    let mut session = Session::new(&Database::new());
-    session.run(&format!("{LINE}; SELECT inbox_drop_sequence('line')"));
-    pass_days(&mut session, 96);
-    assert!(session.value::<bool>("SELECT _inbox_ring_retention() = '14 days'", &[]));
-}
-
-#[test]
 fn g1_packed_ids_stay_known_when_types_are_declared() {
     in_both_editions(|edition| {
         let session = &mut Session::new(&edition.database(cluster()));

@@ -5,13 +5,10 @@ use std::{fs, time::Duration};
 use inbox_test_support::{
     Database,
     inbox::{Session, server_error, sqlstate},
+    releases::INBOX_SQL,
 };
 
-/// Both editions.
-const INSTALL: [&str; 2] = [
-    "CREATE EXTENSION sequential_inbox",
-    include_str!("../../../client/inbox.sql"),
-];
+use crate::installing::EXTENSION;
 
 /// How much CPU time a session may take. Unlike the time on the clock, it does not depend on what else is running.
 const CPU_TIME: Duration = Duration::from_secs(20);
@@ -175,7 +172,7 @@ fn call(database: &Database, limit: &Limit, size: u64) -> Option<String> {
 
 #[test]
 fn a_value_over_its_limit_is_refused_at_once() {
-    for install in INSTALL {
+    for install in [EXTENSION, INBOX_SQL] {
         let database = Database::bare();
         database.execute(install);
         database.execute(

@@ -3,11 +3,7 @@
 
 use std::thread;
 
-use inbox_test_support::{
-    Database,
-    inbox::{Session, sqlstate},
-    retention::rotate,
-};
+use inbox_test_support::{Database, inbox::Session, retention::rotate};
 
 /// Runs both statements at the same time, and returns the ledger after that.
 fn race(database: &Database, [one, other]: [&str; 2]) -> Vec<String> {
@@ -74,32 +70,4 @@ fn a_claim_resolves_a_failure_while_it_is_retried() {
         END LOOP;
     END $$";
     assert!(race(&database, [claim, retry]).is_empty());
-}
-
-/// The message type decides where a claim lives, even if the stream has no row for its type.
-#[test]
-fn a_claim_of_a_stream_is_refused_with_the_instance_of_another_sequence() {
-    let mut session = Session::new(&Database::new());
-    session.run(
-        "SELECT inbox_declare_sequence('order'), inbox_declare_sequence('account', ordering => 'position');
-         SELECT inbox_receive('account', 'm', 'c', \"position\" => 1)",
-    );
-    let claim = "SELECT inbox_claim('account', 'm', inbox_sequence('order', 'c'))";
-    assert_eq!(sqlstate(session.query(claim, &[])), "22023");
-}
-
-/// The ring keeps the longest retention of the streams, so a shorter `claim_retention` needs no second claim.
-#[test]
-fn a_position_stream_has_its_claims_only_in_the_ring() {
-    let mut session = Session::new(&Database::new());
-    session.run(
-        r#"UPDATE inbox_setting SET value = '1 day' WHERE name = 'claim_retention';
-           SELECT inbox_declare_sequence('s', '10 days', '[{"type": "t"}]', ordering => 'position')"#,
-    );
-    let receive = r#"SELECT decision FROM inbox_receive('t', 'm', 'c', "position" => 1)"#;
-    for decision in ["process", "duplicate"] {
-        assert_eq!(session.value::<String>(receive, &[]), decision);
-    }
-    let rows = "SELECT count(*) FROM sequential_inbox_idempotence";
-    assert_eq!(session.value::<i64>(rows, &[]), 0);
 }

@@ -11,6 +11,7 @@ mod metrics;
 mod months;
 mod operation;
 mod packing;
+mod replication;
 mod retention;
 mod shapes;
 mod standby;

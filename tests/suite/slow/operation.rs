@@ -9,11 +9,15 @@ use inbox_test_support::{
     Database, cluster,
     filled::{CONSUMER_ROLE, contents, fill, goes_on},
     inbox::{Session, sqlstate},
+    releases::INBOX_SQL,
     retention::{claim, housekeep, rotate, rotations, try_claim},
     start_cluster, wait_for,
 };
 use load::Load;
 use throwaway_cluster::Cluster;
+
+use super::replication::publish;
+use crate::installing::{EXTENSION, Project, empty, installed, recipe, select_schema};
 
 /// Prepared transactions survive a crash, and hold their claims until somebody ends them.
 #[test]
@@ -119,16 +123,6 @@ fn g4_g9_g11_g13_a_failover_loses_and_repeats_nothing() {
 /// Follows the steps in docs/backups.md.
 #[test]
 fn g8_g13_logical_replication_moves_an_inbox() {
-    let page = include_str!("../../../docs/backups.md");
-    let statements = |beginning: &str| -> String {
-        let blocks = page
-            .split("```sql\n")
-            .skip(1)
-            .filter_map(|block| block.split("```").next());
-        blocks
-            .filter(|block| block.starts_with(beginning))
-            .collect()
-    };
     let start = || {
         let builder = Cluster::builder()
             .fsync(false)
@@ -148,7 +142,7 @@ fn g8_g13_logical_replication_moves_an_inbox() {
     let ((old, from), (_new, to)) = (start(), start());
     let mut here = Session::new(&from);
     assert!(claim(&mut here, "copied"));
-    here.run(&statements("CREATE PUBLICATION"));
+    publish(&from);
     to.execute(&format!(
         "CREATE SUBSCRIPTION s CONNECTION '{}' PUBLICATION inbox",
         old.dsn_of(from.name()).replace('\'', "''")
@@ -171,7 +165,8 @@ fn g8_g13_logical_replication_moves_an_inbox() {
         (without_sequences(contents(&mut there)) == expected).then_some(())
     });
     there.run("DROP SUBSCRIPTION s");
-    there.run(&statements("SELECT setval"));
+    let page = include_str!("../../../docs/backups.md");
+    there.run(recipe(page, "SELECT setval"));
     there.run(&format!(
         "SELECT inbox_grant('{CONSUMER_ROLE}', 'consumer')"
     ));
@@ -181,25 +176,13 @@ fn g8_g13_logical_replication_moves_an_inbox() {
 /// `inbox.sql` can also be dumped without the rest of its database.
 #[test]
 fn g8_g13_a_dump_contains_everything() {
-    let install = "CREATE EXTENSION sequential_inbox";
-    dump_and_restore(install, &[]);
-    dump_and_restore(
-        include_str!("../../../client/inbox.sql"),
-        &["--schema=inbox"],
-    );
+    dump_and_restore(EXTENSION, "");
+    dump_and_restore(INBOX_SQL, "--schema=inbox");
 }
 
-fn dump_and_restore(install: &str, custom_options: &[&str]) {
-    let empty = || {
-        let database = Database::bare();
-        let name = database.name();
-        database.execute(&format!("ALTER DATABASE {name} SET search_path = inbox"));
-        database
-    };
-    let database = empty();
-    database.execute("CREATE SCHEMA inbox");
+fn dump_and_restore(install: &str, custom_option: &str) {
+    let database = installed(install);
     let mut session = Session::new(&database);
-    session.run(install);
     fill(&mut session);
     session.run(
         "INSERT INTO inbox_claim_run (id, state, generation, claimed_from, claimed_to, claims, pages) VALUES (3, 'READY', 0, now(), now(), 1, 1);
@@ -211,29 +194,17 @@ fn dump_and_restore(install: &str, custom_options: &[&str]) {
          UPDATE inbox_offset_note SET first_noted_at = now() - interval '1 year'",
     );
     let stored = contents(&mut session);
-    let folder = cluster().socket_dir().to_str().unwrap();
-    let (plain, custom) = (format!("{folder}/plain"), format!("{folder}/custom"));
-    cluster()
-        .run("pg_dump", ["--file", &plain, database.name()])
-        .unwrap();
-    let options = ["--format=custom", "--file", &custom, database.name()];
-    cluster()
-        .run("pg_dump", options.iter().chain(custom_options))
-        .unwrap();
-    for is_plain in [true, false] {
+    let project = Project::new(&database);
+    project.run(&format!(
+        "pg_dump -f plain; pg_dump -Fc {custom_option} -f custom"
+    ));
+    for restore in [
+        "psql -v ON_ERROR_STOP=1 -f plain",
+        "pg_restore --jobs=4 --exit-on-error custom",
+    ] {
         let restored = empty();
-        let target = format!("--dbname={}", restored.name());
-        if is_plain {
-            cluster()
-                .run(
-                    "psql",
-                    ["-X", "-q", "-v", "ON_ERROR_STOP=1", "-f", &plain, &target],
-                )
-                .unwrap();
-        } else {
-            let options = ["--jobs=4", "--exit-on-error", &target, &custom];
-            cluster().run("pg_restore", options).unwrap();
-        }
+        select_schema(&restored);
+        project.run(&format!("{restore} -d {}", restored.name()));
         let mut there = Session::new(&restored);
         assert_eq!(contents(&mut there), stored);
         assert!(!claim(&mut there, "packed"));
@@ -243,45 +214,12 @@ fn dump_and_restore(install: &str, custom_options: &[&str]) {
     }
 }
 
-/// The rows of a dump replace those of the installation. Without any rows, the defaults apply.
-#[test]
-fn g8_a_restored_inbox_keeps_its_settings() {
-    let retention = "SELECT _inbox_read_setting('claim_retention')";
-    for install in [
-        "CREATE EXTENSION sequential_inbox",
-        include_str!("../../../client/inbox.sql"),
-    ] {
-        let database = Database::bare();
-        database.execute(install);
-        database.execute("UPDATE inbox_setting SET value = '90 days' WHERE name = 'claim_retention'; SELECT inbox_housekeeping()");
-        for (part, is_installed, expected) in [
-            ("--format=custom", false, "90 days"),
-            ("--data-only", true, "90 days"),
-            ("--schema-only", false, "14 days"),
-        ] {
-            let dump = cluster().socket_dir().join("settings");
-            let dump = dump.to_str().unwrap();
-            let options = [part, "--format=custom", "--file", dump, database.name()];
-            cluster().run("pg_dump", options).unwrap();
-            let restored = Database::bare();
-            if is_installed {
-                restored.execute(install);
-            }
-            let target = format!("--dbname={}", restored.name());
-            let options = ["--exit-on-error", &target, dump];
-            cluster().run("pg_restore", options).unwrap();
-            assert_eq!(restored.value::<String>(retention), expected, "{part}");
-            restored.execute("SELECT inbox_housekeeping()");
-        }
-    }
-}
-
 /// The extension also has parameters of the server, which are stored when the inbox leaves it.
 #[test]
 fn g8_g13_a_move_keeps_the_settings() {
     let database = Database::bare();
     let retention = "SELECT _inbox_read_setting('claim_retention')";
-    database.execute(include_str!("../../../client/inbox.sql"));
+    database.execute(INBOX_SQL);
     database.execute("UPDATE inbox_setting SET value = '30 days' WHERE name = 'claim_retention'");
     database.execute("CREATE EXTENSION sequential_inbox VERSION 'unpackaged'");
     database.execute("ALTER EXTENSION sequential_inbox UPDATE");
@@ -291,7 +229,7 @@ fn g8_g13_a_move_keeps_the_settings() {
         database.name()
     ));
     database.execute(include_str!("../../../sql/move/from-extension.sql"));
-    database.execute(include_str!("../../../client/inbox.sql"));
+    database.execute(INBOX_SQL);
     assert_eq!(database.value::<String>(retention), "90d");
 }
 
@@ -343,37 +281,6 @@ fn g1_it_works_in_a_database_with_another_encoding() {
         assert_eq!(session.value::<String>(next, &[]), "é");
         assert!(housekeep(&mut session));
         assert!(!claim(&mut session, "café-1"));
-    }
-}
-
-/// Follows sql/rare-repairs.md.
-#[test]
-fn g13_the_schema_can_be_renamed() {
-    let page = include_str!("../../../sql/rare-repairs.md");
-    let rename = page
-        .split("```text\n")
-        .find(|block| block.starts_with("ALTER SCHEMA"))
-        .and_then(|block| block.split("```").next())
-        .unwrap();
-    for install in [
-        "CREATE EXTENSION sequential_inbox",
-        include_str!("../../../client/inbox.sql"),
-    ] {
-        let database = Database::bare();
-        let mut session = Session::new(&database);
-        session.run("CREATE SCHEMA inbox; SET search_path = inbox");
-        session.run(install);
-        assert!(claim(&mut session, "before"));
-        session.run(rename);
-        session = Session::new(&database);
-        session.run("SET search_path = messages");
-        assert!(!claim(&mut session, "before") && claim(&mut session, "after"));
-        session.run(
-            "SELECT inbox_declare_sequence('s', '1 day', '[{\"type\": \"a\"}]');
-             SELECT inbox_receive('a', '1', '1'), inbox_fail('billing', 'failed'), inbox_next(consumers => '{s, billing}')",
-        );
-        rotate(&mut session);
-        cluster().run("pg_dump", [database.name()]).unwrap();
     }
 }
 

@@ -7,8 +7,10 @@ use std::{
 };
 
 use fastrand::Rng;
-use inbox_test_support::{Database, inbox::Session, start_cluster, wait_for};
+use inbox_test_support::{Database, cluster, inbox::Session, start_cluster, wait_for};
 use postgres::Error;
+
+use crate::editions::in_both_editions;
 
 const MESSAGES: usize = 2_000;
 const SESSIONS: usize = 4;
@@ -117,14 +119,7 @@ fn keeps_every_claim(database: &Database) {
 
 #[test]
 fn g1_packing_loses_and_doubles_no_claim() {
-    keeps_every_claim(&Database::new());
-}
-
-#[test]
-fn g1_packing_with_inbox_sql_loses_and_doubles_no_claim() {
-    let database = Database::bare();
-    database.execute(include_str!("../../../client/inbox.sql"));
-    keeps_every_claim(&database);
+    in_both_editions(|edition| keeps_every_claim(&edition.database(cluster())));
 }
 
 /// Nobody could give back such a claim any more if a consumer that gives up kept a lock.

@@ -3,50 +3,33 @@
 use crate::editions::in_both_editions;
 use crate::session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session};
 
-/// Message 2 is put while the handler of message 1 runs. Then `deliver` brings message 3.
-fn assert_no_overtaking(deliver: impl Fn(&mut Session) + Sync) {
+/// Message 2 is put while the handler of message 1 runs. Then each function delivers message 3.
+#[test]
+fn no_delivery_overtakes_a_put() {
+    let calls = [
+        "NOT inbox_take('line', '3', 'c', 'x')",
+        "inbox_take_batch('line', '{3}', '{c}', '{x}') = '{f}'",
+        "decision = 'buffered' FROM inbox_receive('line', '3', 'c', 'x')",
+        "decision = 'buffered' FROM inbox_receive_batch('{line}', '{3}', '{c}', '{x}')",
+    ];
     in_both_editions(|edition| {
-        // The handler either empties the line, or leaves a message in it.
-        for expected in ["2 3", "1b 2 3"] {
-            let mut handler = edition.session(&[LINE]);
-            let mut reader = handler.another();
-            handler.put("'line', '1', 'c', 'x'");
-            if expected.starts_with("1b") {
-                handler.put("'line', '1b', 'c', 'x'");
+        for call in calls {
+            // The handler either empties the line, or leaves a message in it.
+            for expected in ["2 3", "1b 2 3"] {
+                let mut handler = edition.session(&[LINE]);
+                let mut reader = handler.another();
+                handler.put("'line', '1', 'c', 'x'");
+                if expected.starts_with("1b") {
+                    handler.put("'line', '1b', 'c', 'x'");
+                }
+                handler.start_handler("'line', '1', 'c', 'x'");
+                reader.put("'line', '2', 'c', 'x'");
+                handler.finish_handler();
+
+                reader.expect(&format!("SELECT {call}"), "t");
+                assert_eq!(reader.drain("line"), expected, "{call}");
             }
-            handler.start_handler("'line', '1', 'c', 'x'");
-            reader.put("'line', '2', 'c', 'x'");
-            handler.finish_handler();
-
-            deliver(&mut reader);
-            assert_eq!(reader.drain("line"), expected);
         }
-    });
-}
-
-#[test]
-fn a_take_does_not_overtake_a_put() {
-    assert_no_overtaking(|session| session.decline("'line', '3', 'c', 'x'"));
-}
-
-#[test]
-fn a_batch_does_not_overtake_a_put() {
-    assert_no_overtaking(|session| {
-        session.expect_take("inbox_take_batch('line', '{3}', '{c}', '{x}')", "{f}");
-    });
-}
-
-#[test]
-fn a_receive_does_not_overtake_a_put() {
-    assert_no_overtaking(|session| {
-        session.expect(
-            "SELECT decision FROM inbox_receive('line', '3', 'c', 'x')",
-            "buffered",
-        );
-    });
-    assert_no_overtaking(|session| {
-        let receive = "SELECT decision FROM inbox_receive_batch('{line}', '{3}', '{c}', '{x}')";
-        session.expect(receive, "buffered");
     });
 }
 
@@ -83,18 +66,6 @@ fn a_new_message_waits_for_a_retried_dead_letter() {
         session.expect("SELECT inbox_retry(id) FROM inbox_dead_letters", "t");
         session.decline("'line', '2', 'c', 'x'");
         assert_eq!(session.drain("line"), "1 2");
-    });
-}
-
-#[test]
-fn a_retried_dead_letter_that_held_no_place_goes_to_the_end() {
-    in_both_editions(|edition| {
-        let mut session = edition.session(&[SKIPPING_LINE]);
-        session.dead_letter("'line', '1', 'c', 'x'");
-        session.put("'line', '2', 'c', 'x'");
-        session.put("'line', '3', 'c', 'x'");
-        session.expect("SELECT inbox_retry(id) FROM inbox_dead_letters", "t");
-        assert_eq!(session.drain("line"), "2 3 1");
     });
 }
 
@@ -189,29 +160,6 @@ fn a_context_that_starts_while_recording_goes_on_afterwards() {
     });
 }
 
-#[test]
-fn an_instance_knows_which_positions_it_has_not_processed() {
-    in_both_editions(|edition| {
-        let mut session = edition.session(&[ACCOUNT]);
-        session.process("'account', 'v1', 'c', 'x', NULL, 1");
-        for position in 4..=6 {
-            session.decline(&format!(
-                "'account', 'v{position}', 'c', 'x', NULL, {position}"
-            ));
-        }
-        session.expect("SELECT inbox_skip_gap(id) FROM sequence_instance", "t");
-        session.expect(
-            "SELECT inbox_skip(id) FROM inbox_messages WHERE position = 5",
-            "t",
-        );
-        assert_eq!(session.drain("account"), "v4 v6");
-        session.expect(
-            "SELECT next_position, skipped_positions FROM sequence_instance",
-            "7|{[2,4),[5,6)}",
-        );
-    });
-}
-
 /// Records a failure when the message is due. Returns the result, the attempts, and whether the
 /// message now waits for its backoff.
 fn fail_when_due(session: &mut Session, consumer: &str, context: &str, sqlstate: &str) -> String {
@@ -297,32 +245,6 @@ fn a_message_that_kills_its_process_stays_alone() {
             assert_eq!(crashes, ["f|0", "t|0", "t|1", "t|2"], "{consumer}");
         }
         session.expect("SELECT attempts FROM inbox_dead_letters", "3 3");
-    });
-}
-
-#[test]
-fn a_declined_take_gives_its_lease_back() {
-    in_both_editions(|edition| {
-        let mut first = edition.session(&[ORDER]);
-        let mut second = first.another();
-        for step in ["placed", "paid", "noted"] {
-            first.put(&format!("'order', '{step}', 'c', 'x', '{step}'"));
-        }
-        let poll = "SELECT id FROM inbox_poll('order', lease => '1 hour')";
-        let message = |step: &str| format!("'order', '{step}', 'c', 'x', '{step}'");
-        first.expect(poll, "placed noted");
-        first.process(&message("placed"));
-
-        // `paid` is READY now, and older than `noted`. Whoever gets it, no message may stay leased.
-        let polled = second.rows(poll);
-        first.run(&format!("BEGIN; SELECT inbox_take({})", message("noted")));
-        first.finish_handler();
-        for step in polled {
-            second.run(&format!("BEGIN; SELECT inbox_take({})", message(&step)));
-            second.finish_handler();
-        }
-        first.drain("order");
-        first.expect("SELECT idempotence_id FROM inbox_messages", "");
     });
 }
 

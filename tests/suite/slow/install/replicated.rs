@@ -7,10 +7,9 @@ use inbox_test_support::{
     releases::{INBOX_SQL, inbox_sql_of},
     wait_for,
 };
-use throwaway_cluster::Cluster;
 
-use crate::installing::recipe;
 use crate::session::Session;
+use crate::slow::replication::{logical_cluster, publish, subscribe};
 
 /// The claims of skipped messages expire before their records, and the upgrade inserts them again.
 const SKIPPED: &str = "
@@ -53,26 +52,16 @@ fn catch_up(publisher: &Database, subscriber: &Database) {
         rows
     };
     let expected = rows(publisher);
-    let is_enabled = format!(
-        "SELECT subenabled FROM pg_subscription WHERE subname = '{}'",
-        subscriber.name()
-    );
+    let is_enabled = "SELECT subenabled FROM pg_subscription";
     wait_for("the subscriber to have the publisher's rows", || {
-        assert!(subscriber.value::<bool>(&is_enabled), "it has stopped");
+        assert!(subscriber.value::<bool>(is_enabled), "it has stopped");
         (rows(subscriber) == expected).then_some(())
     });
 }
 
 /// Subscribes to the publication `inbox`, and waits for the first copy.
-fn subscribe(publisher: &Database, subscriber: &Database) {
-    // On one server, CREATE SUBSCRIPTION would wait for itself while it creates the slot.
-    let (name, dsn) = (subscriber.name(), publisher.dsn().replace('\'', "''"));
-    publisher.execute(&format!(
-        "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
-    ));
-    subscriber.execute(&format!(
-        "CREATE SUBSCRIPTION {name} CONNECTION '{dsn}' PUBLICATION inbox WITH (create_slot = false, disable_on_error)"
-    ));
+fn subscribe_and_copy(publisher: &Database, subscriber: &Database) {
+    subscribe(publisher, subscriber, "disable_on_error");
     catch_up(publisher, subscriber);
     // Empty tables are equal before they are copied. A copy locks its table while it creates a slot, which on one server
     // would wait for an upgrade's transaction.
@@ -80,15 +69,6 @@ fn subscribe(publisher: &Database, subscriber: &Database) {
     wait_for("the first copy of all tables", || {
         subscriber.value::<bool>(is_copied).then_some(())
     });
-}
-
-fn logical_cluster() -> Cluster {
-    Cluster::builder()
-        .fsync(false)
-        .setting("wal_level", "logical")
-        .setting("wal_retrieve_retry_interval", "100ms")
-        .start()
-        .unwrap()
 }
 
 /// Both have a row for the worker, and one for the ring's first rotation.
@@ -102,8 +82,8 @@ fn g13_a_subscription_to_all_tables_gets_ready() {
     }
     publisher.execute("BEGIN; SELECT inbox_claim('billing', 'm'); COMMIT");
     publisher.execute("CREATE PUBLICATION inbox FOR ALL TABLES");
-    subscribe(&publisher, &subscriber);
-    subscriber.execute(&format!("DROP SUBSCRIPTION {}", subscriber.name()));
+    subscribe_and_copy(&publisher, &subscriber);
+    subscriber.execute("DROP SUBSCRIPTION s");
 }
 
 #[test]
@@ -111,16 +91,13 @@ fn g13_a_subscription_survives_an_upgrade_with_rows_in_every_state() {
     let cluster = logical_cluster();
     let [publisher, subscriber] =
         [(); 2].map(|()| Database::after_on(&cluster, inbox_sql_of("0.6.0")));
-    let manual = include_str!("../../../../docs/backups.md");
-    // That release has all the manual's tables but one.
-    let publish = recipe(manual, "CREATE PUBLICATION").replace(" inbox_offset_note,", "");
-    publisher.execute(&publish);
+    publish(&publisher);
     fill(&publisher);
 
-    subscribe(&publisher, &subscriber);
+    subscribe_and_copy(&publisher, &subscriber);
     subscriber.execute(INBOX_SQL);
     publisher.execute(INBOX_SQL);
     publisher.execute("SELECT inbox_claim('billing', 'later')");
     catch_up(&publisher, &subscriber);
-    subscriber.execute(&format!("DROP SUBSCRIPTION {}", subscriber.name()));
+    subscriber.execute("DROP SUBSCRIPTION s");
 }

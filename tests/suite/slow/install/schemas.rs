@@ -1,6 +1,10 @@
 //! Which schema gets the inbox.
 
-use inbox_test_support::{inbox::sqlstate, releases::INBOX_SQL};
+use inbox_test_support::{
+    inbox::{Session, sqlstate},
+    releases::INBOX_SQL,
+    retention::{claim, rotate},
+};
 
 use crate::editions::in_both_editions;
 use crate::installing::{Project, assert_same, empty, installed, latest, lines, recipe, warnings};
@@ -105,14 +109,20 @@ fn the_file_leaves_the_settings_of_its_transaction_alone() {
 }
 
 #[test]
-fn g13_access_is_granted_after_the_schema_is_renamed() {
+fn g13_the_schema_can_be_renamed() {
+    let page = include_str!("../../../../sql/rare-repairs.md");
     in_both_editions(|edition| {
-        let edition = edition.installation();
-        let database = installed(edition);
-        database.execute(recipe(
-            include_str!("../../../../sql/rare-repairs.md"),
-            "ALTER SCHEMA",
-        ));
+        let database = installed(edition.installation());
+        database.execute("SELECT inbox_claim('billing', 'before')");
+        database.execute(recipe(page, "ALTER SCHEMA"));
+        let session = &mut Session::new(&database);
+        session.run("SET search_path = messages");
+        assert!(!claim(session, "before") && claim(session, "after"));
+        session.run(
+            r#"SELECT inbox_declare_sequence('s', '1 day', '[{"type": "a"}]');
+               SELECT inbox_receive('a', '1', '1'), inbox_fail('billing', 'failed'), inbox_next(consumers => '{s, billing}')"#,
+        );
+        rotate(session);
         database.execute(
             "SELECT messages.inbox_grant('operator', 'operator'); SET ROLE operator;
              SELECT messages.inbox_claim('billing', 'm'), messages.inbox_housekeeping()",

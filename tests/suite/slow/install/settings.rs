@@ -6,6 +6,7 @@ use inbox_test_support::{
     releases::{INBOX_SQL, sampled},
 };
 
+use crate::editions::in_both_editions;
 use crate::installing::{
     EXTENSION, KEPT, MOVE, Project, Release, UPDATE, empty, installed, latest, released_extensions,
     released_files, restored, select_schema, warnings,
@@ -91,14 +92,35 @@ fn g13_a_stored_retention_without_a_unit_upgrades_and_restores() {
     }
 }
 
+/// The rows of a dump replace those of the installation. Without any rows, the defaults apply.
 #[test]
-fn g13_each_kind_of_dump_restores_the_settings() {
-    let database = installed(EXTENSION);
-    database.execute("UPDATE inbox_setting SET value = '90 days' WHERE name = 'claim_retention'");
-    for options in ["", "--inserts --on-conflict-do-nothing"] {
-        Project::new(&database).run(&format!("pg_dump {options} -f dump.sql; psql -v ON_ERROR_STOP=1 -c 'DROP SCHEMA inbox CASCADE' -f dump.sql"));
-        assert_eq!(retention(&database), "90 days");
-    }
+fn g8_g13_each_kind_of_dump_restores_the_settings() {
+    let (psql, pg_restore) = ("psql -v ON_ERROR_STOP=1 -f", "pg_restore --exit-on-error");
+    in_both_editions(|edition| {
+        let database = installed(edition.installation());
+        database.execute("UPDATE inbox_setting SET value = '90 days' WHERE name = 'claim_retention'; SELECT inbox_housekeeping()");
+        for (options, restore, expected) in [
+            ("", psql, "90 days"),
+            ("--inserts --on-conflict-do-nothing", psql, "90 days"),
+            ("-Fc", pg_restore, "90 days"),
+            ("-Fc --data-only", pg_restore, "90 days"),
+            ("-Fc --schema-only", pg_restore, "14 days"),
+        ] {
+            let copy = match options.ends_with("--data-only") {
+                true => installed(edition.installation()),
+                false => empty(),
+            };
+            select_schema(&copy);
+            let script = format!(
+                "pg_dump {options} -f dump; {restore} dump -d {}",
+                copy.name()
+            );
+            Project::new(&database).run(&script);
+            let retention: String = copy.value("SELECT _inbox_read_setting('claim_retention')");
+            assert_eq!(retention, expected, "{options}");
+            copy.execute("SELECT inbox_housekeeping()");
+        }
+    });
 }
 
 #[test]

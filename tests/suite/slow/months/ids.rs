@@ -4,6 +4,7 @@ use inbox_test_support::dump::SlowDump;
 
 use super::{manual, old_inbox, recipes};
 use crate::editions::{Edition, in_both_editions};
+use crate::installing::MOVE;
 use crate::session::{ACCOUNT, Session, server};
 
 /// Creates instances and messages, and passes the id of each instance where that of a message belongs.
@@ -68,9 +69,7 @@ fn ids_stay_distinct_in_a_restored_and_in_a_moved_inbox() {
                 session.run(include_str!("../../../../sql/move/from-extension.sql"));
                 session.run(Edition::InboxSql.installation());
             }
-            Edition::InboxSql => session.run(
-                "CREATE EXTENSION sequential_inbox VERSION 'unpackaged'; ALTER EXTENSION sequential_inbox UPDATE",
-            ),
+            Edition::InboxSql => session.run(MOVE),
         }
         expect_distinct_ids(&mut session.another(), "moved");
     });

@@ -77,7 +77,7 @@ fn g9_a_former_stream_lets_go_of_the_ring_while_its_name_is_in_use() {
                 live(session, "25 days");
                 assert_eq!(session.drain("long"), format!("r{month}"));
             }
-            session.expect(is_held, "f");
+            session.expect("SELECT _inbox_ring_retention()", "14 days");
         });
     }
 }

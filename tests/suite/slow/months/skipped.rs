@@ -94,29 +94,6 @@ fn g8_a_claim_that_outlives_the_row_still_says_skipped() {
 }
 
 #[test]
-fn g7_a_skipped_position_keeps_its_row_until_its_turn() {
-    in_both_editions(|edition| {
-        let session = &mut edition.session(&[ACCOUNT]);
-        session.put("'account', 'm2', 'c', 'x', \"position\" => 2");
-        session.put("'account', 'rejected', 'c', 'x', \"position\" => 2");
-        session.put("'account', 'm3', 'c', 'x', \"position\" => 3");
-        session.run("UPDATE sequenced_message SET last_error = 'refused'");
-        session.expect(
-            "SELECT inbox_skip(id) FROM inbox_messages WHERE position = 2",
-            "t t",
-        );
-        live(session, 5);
-        let skipped =
-            "SELECT idempotence_id, last_error FROM sequenced_message WHERE state = 'SKIPPED'";
-        session.expect(skipped, "m2|NULL");
-        session.process("'account', 'm1', 'c', 'x', \"position\" => 1");
-        assert_eq!(session.drain("account"), "m3");
-        session.housekeep();
-        session.expect(ROWS, "0");
-    });
-}
-
-#[test]
 fn a_skipped_message_can_be_released_after_its_claim_has_expired() {
     in_both_editions(|edition| {
         let session = &mut edition.session(&[]);

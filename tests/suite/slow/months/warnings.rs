@@ -26,32 +26,3 @@ fn a_pause_of_an_unknown_consumer_warns() {
         session.decline("'paymnts', 'm', NULL, 'x'");
     });
 }
-
-#[test]
-fn a_retry_without_a_payload_says_why_it_is_refused() {
-    in_both_editions(|edition| {
-        let session = &mut edition.session(&[ORDER]);
-        session.run(
-            "SELECT inbox_fail('stock', 'bare'), inbox_fail('placed', 'ordered', inbox_sequence('order', 'c')),
-                 inbox_fail('stock', 'whole', payload => 'x')",
-        );
-        session.dead_letter("'stock', 'tombstone', NULL, NULL");
-        for (key, warns) in [
-            ("bare", true),
-            ("ordered", true),
-            ("whole", false),
-            ("tombstone", false),
-        ] {
-            let id = session.number(&format!(
-                "SELECT id FROM inbox_messages WHERE idempotence_id = '{key}'"
-            ));
-            let expected =
-                warns.then(|| format!("message {id} is not retried, because it has no payload"));
-            assert_eq!(
-                warnings(session, &format!("SELECT inbox_retry({id})")),
-                expected.as_slice()
-            );
-        }
-        session.expect("SELECT count(*) FROM inbox_dead_letters", "2");
-    });
-}

@@ -3,9 +3,9 @@
 use std::fs;
 
 use inbox_test_support::{Database, cluster, inbox::Session, retention::rotations, wait_for};
-use throwaway_cluster::Cluster;
 
 use super::{IS_MERGED, IS_MERGING, IS_PACKED, Inbox, forgotten};
+use crate::slow::replication::{logical_cluster, publish, subscribe};
 
 /// Dumps and restores a database. The tables whose names begin with `late` come last, one by one, with housekeeping before each.
 pub(super) fn restore_late(database: &Database, messages: i64, late: &[&str]) {
@@ -98,37 +98,15 @@ fn g13_a_table_that_gets_rows_after_it_was_packed_is_packed_again() {
     assert!(inbox.is("SELECT count(*) = 1 FROM inbox_lookup('billing', '1')"));
 }
 
-/// Replicates an empty inbox as the manual says. The subscription is named `s`.
-pub(super) fn publish(old: &Database, new: &Database) {
-    let page = include_str!("../../../../docs/backups.md");
-    let publication = page
-        .split("```sql\n")
-        .find(|block| block.starts_with("CREATE PUBLICATION"));
-    let publication = publication.unwrap().split("```").next().unwrap();
-    // An older release lacks that table.
-    match old.value("SELECT to_regclass('inbox_offset_note') IS NULL") {
-        true => old.execute(&publication.replace(" inbox_offset_note,", "")),
-        false => old.execute(publication),
-    }
-    old.execute("SELECT pg_create_logical_replication_slot('s', 'pgoutput')");
-    new.execute(&format!(
-        "CREATE SUBSCRIPTION s CONNECTION $${}$$ PUBLICATION inbox WITH (create_slot = false, copy_data = false)",
-        old.dsn()
-    ));
-}
-
 #[test]
 fn g13_a_subscriber_does_no_housekeeping_until_the_switchover() {
-    let cluster = Cluster::builder()
-        .fsync(false)
-        .setting("wal_level", "logical")
-        .start()
-        .unwrap();
+    let cluster = logical_cluster();
     let [old, new] = [(); 2].map(|()| Database::bare_on(&cluster));
     for database in [&old, &new] {
         database.execute("CREATE EXTENSION sequential_inbox");
     }
-    publish(&old, &new);
+    publish(&old);
+    subscribe(&old, &new, "copy_data = false");
     let catch_up = |messages: i64| {
         let mut session = Session::new(&new);
         let has_arrived = format!("SELECT count(*) > 0 FROM inbox_claims WHERE id2 = '{messages}'");

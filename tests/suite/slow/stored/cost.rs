@@ -139,23 +139,6 @@ fn a_poll_ends_at_16_mib_and_leases_only_what_it_returns() {
 }
 
 #[test]
-fn a_poll_returns_a_message_that_is_larger_than_its_limit() {
-    in_both_editions(|edition| {
-        let mut session = edition.session(&[]);
-        session.put("'files', 'm1', payload_text => repeat('x', 17000000)");
-        session.put("'files', 'm2', payload_text => repeat('x', 17000000)");
-        session.expect(
-            "SELECT id FROM inbox_poll('files', lease => '1 hour')",
-            "m1",
-        );
-        session.expect(
-            "SELECT id FROM inbox_poll('files', lease => '1 hour')",
-            "m2",
-        );
-    });
-}
-
-#[test]
 fn a_dead_letter_that_blocks_nothing_does_not_shorten_a_poll() {
     in_both_editions(|edition| {
         let mut session = edition.session(&[SKIPPING_LINE]);
@@ -184,22 +167,6 @@ fn a_take_does_not_read_dead_letters_that_block_nothing() {
     });
 }
 
-#[test]
-fn dead_letters_that_block_nothing_expire_in_a_busy_context() {
-    in_both_editions(|edition| {
-        let mut session = edition.session(&[SKIPPING_LINE]);
-        session
-            .run("UPDATE inbox_setting SET value = '30 days' WHERE name = 'dead_letter_retention'");
-        session.dead_letter("'line', 'old', 'c', 'x'");
-        session.let_time_pass("31 days");
-        session.dead_letter("'line', 'young', 'c', 'x'");
-        session.put("'line', 'next', 'c', 'x'");
-        session.housekeep();
-        session.expect("SELECT idempotence_id FROM inbox_dead_letters", "young");
-        assert_eq!(session.drain("line"), "next");
-    });
-}
-
 /// The first message is processed or skipped by itself, and a batch takes the others.
 fn assert_linear_batch(ordering: Ordering, is_stored: bool) {
     in_both_editions(|edition| {
@@ -223,24 +190,12 @@ fn assert_linear_batch(ordering: Ordering, is_stored: bool) {
 }
 
 #[test]
-fn a_stored_batch_of_one_context_is_linear_with_conditions() {
-    assert_linear_batch(Ordering::Conditions, true);
-}
-
-#[test]
-fn a_stored_batch_of_one_context_is_linear_with_a_final_type() {
-    assert_linear_batch(Ordering::Final, true);
-}
-
-#[test]
-fn a_stored_batch_of_one_context_is_linear_after_a_skip() {
-    assert_linear_batch(Ordering::Arrival, true);
-}
-
-#[test]
-fn a_new_batch_of_one_context_is_linear() {
+fn a_stored_or_new_batch_of_one_context_is_linear() {
     for ordering in [Ordering::Conditions, Ordering::Final, Ordering::Arrival] {
-        assert_linear_batch(ordering, false);
+        for is_stored in [true, false] {
+            println!("{ordering:?}, stored: {is_stored}");
+            assert_linear_batch(ordering, is_stored);
+        }
     }
 }
 

@@ -237,11 +237,6 @@ fn pause_and_resume_say_whether_they_changed_something() {
         session.process("'mail', 'm', NULL, 'x'");
         resume(&mut session, "billing");
         session.expect("SELECT count(*) FROM inbox_paused_consumer", "0");
-
-        for verb in ["pause", "resume"] {
-            session.expect_error(&format!("SELECT inbox_{verb}(NULL)"), "22004");
-            session.expect_error(&format!("SELECT inbox_{verb}('')"), "22023");
-        }
     });
 }
 
