@@ -25,6 +25,18 @@ SELECT puts('steps', 'n2', NULL), fails('steps', 'n3', NULL);
 SELECT FROM inbox_declare_sequence('steps', messages => '[{"type": "steps.n"}]');
 SELECT takes('steps', 'n1 n4', NULL), fails('steps', 'n1', NULL), works('steps'), stores('steps');
 ROLLBACK TO clean;
+-- No operator can run a dead letter beside its resend, whether that is processed, waits or has failed.
+SELECT fails('steps', 'x1 b1 x2 x3', NULL), takes('steps', 'x1 b1'), dies('steps', 'x2');
+SELECT idempotence_id, inbox_force(id) FROM inbox_messages WHERE invalid ORDER BY id;
+SELECT fails('typed', 'a1 a2', ''), takes('typed', 'a1'), takes('typed', 'a2', type => 'typed.b');
+SELECT inbox_retry(id) FROM inbox_messages WHERE name = 'typed' ORDER BY id;
+ROLLBACK TO clean;
+-- The ids of a former plain consumer stay duplicates, except that of a dead letter which was skipped before its resend.
+SELECT takes('old', 'a1', NULL), dies('old', 'a2', NULL), inbox_skip(row_of('old', 'a2'));
+SELECT FROM inbox_declare_sequence('old', messages => '[{"type": "old.a"}]');
+SELECT fails('old', 'a3', NULL), inbox_skip(row_of('old', 'a3')), batch('take', 'old', 'a1 a2 a3'), batch('put', 'old', 'a1 a2 a3');
+SELECT takes('old', 'a3', NULL), fails('old', 'a3'), works('old'), takes('old', 'a3'), stores('old');
+ROLLBACK TO clean;
 
 -- Delivers messages whose context k is optional, one by one or as a batch. Returns the answers.
 CREATE FUNCTION offers(verb text, consumer text, list text, type text = NULL, optional text = 'k')
@@ -76,8 +88,8 @@ ROLLBACK TO clean;
 -- Nor does its skip, whereas that of another message does. A stored resend can be taken even after a force.
 SELECT fails('steps', 'x1', NULL), inbox_skip(row_of('steps', 'x1')), offers('take', 'steps', 'x1 x1'), takes('steps', 'x1', NULL);
 SELECT dies('typed', 'a2', NULL), inbox_skip(row_of('typed', 'a2')), offers('take', 'typed', 'a2');
-SELECT fails('steps', 'x3', NULL), offers('put', 'steps', 'x3');
-SELECT inbox_force(id), offers('take_batch', 'steps', 'x3') FROM inbox_messages WHERE idempotence_id = 'x3' AND invalid;
+SELECT fails('steps', 'x3', NULL), inbox_force(row_of('steps', 'x3')), puts('steps', 'x3');
+SELECT offers('take_batch', 'steps', 'x3');
 -- Another type with the same id is another message. A processed one stays a duplicate, although its type is undeclared.
 SELECT takes('typed', 'a1 u1', NULL), offers('take', 'typed', 'a1', 'typed.b'), offers('take', 'typed', 'u1 u2');
 SELECT offers('take', 'typed', 'u1');
