@@ -154,6 +154,8 @@ class Worker(threading.Thread):
     (lambda tenant: lambda db, message: tenant, {"name": "a"}, {"name": "b"}, "tenant"),
     (closure, {"tenant": "a"}, {"tenant": "b"}, "value.tenant"),
     (lambda it: Service(SimpleNamespace(tenant_id=it)), 1, 2, "value.tenant_id"),
+    (lambda tenant: lambda db, message: tenant, "worker-1", "worker-2", "tenant"),
+    (closure, {"tenant_id": "thread-1"}, {"tenant_id": "thread-2"}, "value.tenant_id"),
     (Service, "a", "b", "value"),
     (lambda it: Service(it).__call__, "a", "b", "self.value"),
 ])

@@ -8,8 +8,8 @@ see which of the two it means, so only these values count:
 - any value of a variable that is called `tenant` or `…_id`
 - the `tenant` or `tenant_id` of any other object or dict, such as a configuration
 
-A value does not count if its variable is named after a thread or a worker, if it is a name such as "worker-1", or if it has
-changed since the consumer was made.
+A value does not count if its variable is named after a thread or a worker, or if it has changed since the consumer was made.
+Nor does a name such as "worker-1", unless its variable is called `tenant` or `tenant_id`.
 """
 
 import inspect
@@ -26,7 +26,8 @@ from uuid import UUID
 
 type Path = tuple[str, ...]  # the names of the variables that lead from a handler to a value
 
-IDENTIFIER = re.compile("_*tenant|.+_id", re.IGNORECASE)
+TENANT = re.compile("_*tenant(_id)?", re.IGNORECASE)
+IDENTIFIER = re.compile(".+_id", re.IGNORECASE)
 OF_A_THREAD = re.compile("thread|worker", re.IGNORECASE)
 NAME_OF_A_THREAD = re.compile(r"(thread|worker)\D{0,20}\d", re.IGNORECASE)
 # These limit the search in a handler that has captured a lot of data.
@@ -54,6 +55,8 @@ def difference(one: Mapping[Path, object], other: Mapping[Path, object]) -> str 
 def counts(path: Path, value: object) -> bool:
     if not path or value is None or OF_A_THREAD.search(path[-1]):
         return False
+    if TENANT.fullmatch(path[-1]):
+        return True
     if type(value) is str and NAME_OF_A_THREAD.search(value):
         return False
     return issubclass(type(value), str | bytes | UUID | Enum | CodeType) or bool(IDENTIFIER.fullmatch(path[-1]))
