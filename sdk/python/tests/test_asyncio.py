@@ -8,22 +8,18 @@ from typing import Any
 from unittest.mock import patch
 
 from psycopg import AsyncConnection
-from psycopg_pool import AsyncConnectionPool
 from pytest import raises
 from sequential_inbox import AsyncConsumer, Message, Permanent
 
-from support import BOOK, NEVER, PATIENCE, check_basics, check_deadline, fail_once, last_error, ledger, until, value
+import stacks
+from support import BOOK, NEVER, PATIENCE, check_basics, fail_once, last_error, ledger, until, value
 
 
 @contextmanager
 def started(name: str, handle: Any, **options: Any) -> Iterator[tuple[asyncio.Runner, AsyncConsumer]]:
-    with asyncio.Runner() as runner:
-        pool = AsyncConnectionPool(min_size=1, open=False)
-        runner.run(pool.open())
-        try:
-            yield runner, AsyncConsumer(pool, name, handle, **options)
-        finally:
-            runner.run(pool.close())
+    with stacks.started("async_pool") as stack:
+        assert stack.runner
+        yield stack.runner, stack.consumer(name, handle, **options)
 
 
 def test_duplicate_failure_and_early_message() -> None:
@@ -125,8 +121,3 @@ def test_a_blocked_event_loop_misses_no_deadline() -> None:
     prompt = patch("sequential_inbox._inbox.deadline.PROMPT_SECONDS", 3)
     with started("plain", handle) as (runner, consumer), prompt:
         assert runner.run(consumer.process(Message("m"))) == "processed"
-
-
-def test_a_statement_is_cancelled_at_its_deadline() -> None:
-    with started("plain", print) as (runner, consumer):
-        check_deadline(lambda: runner.run(consumer.poll(1)))

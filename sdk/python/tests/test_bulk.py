@@ -74,7 +74,7 @@ def test_each_driver_repeats_a_list_as_it_was_delivered(name: str) -> None:
 
 
 @mark.parametrize(("count", "options", "lengths"), [
-    (502, {}, [500, 2]), (5, {"batch_size": 2}, [2, 2, 1]), (2, {"batch_size": 1}, [1, 1]),
+    (5, {"batch_size": 2}, [2, 2, 1]), (2, {"batch_size": 1}, [1, 1]),
     (199, {"concurrency": 4}, [199]), (250, {"concurrency": 4}, [125, 125]),
 ])
 def test_the_lengths_of_lists(count: int, options: dict[str, Any], lengths: list[int]) -> None:

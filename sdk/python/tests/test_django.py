@@ -19,12 +19,10 @@ from sequential_inbox._inbox.deadline import watchdog
 
 import stacks  # noqa: F401 # it configures Django
 from support import (
-    HAS_PSYCOPG,
     NEVER,
     PATIENCE,
     TIMEOUT,
     check_basics,
-    check_deadline,
     check_values_in_a_batch,
     drain,
     fail_once,
@@ -75,13 +73,10 @@ def test_no_statement_of_psycopg_3_has_a_payload_in_its_text(options: dict[str, 
     assert ("'own'" not in query, prepared) == ("server_side_binding" in options, 0)
 
 
-def test_duplicate_failure_and_early_message() -> None:
-    consumer = inbox.Consumer("steps", book_and_fail_once)
-    check_basics(consumer.process, lambda: drain(consumer))
-
-
-def test_the_thread_of_a_timeout_shares_the_transaction() -> None:
-    consumer = inbox.Consumer("steps", book_and_fail_once, timeout=NEVER)
+@mark.parametrize("timeout", [None, NEVER])
+def test_duplicate_failure_and_early_message(timeout: timedelta | None) -> None:
+    """With a timeout, the handler has a thread of its own, which must share the transaction."""
+    consumer = inbox.Consumer("steps", book_and_fail_once, timeout=timeout)
     check_basics(consumer.process, lambda: drain(consumer))
 
 
@@ -246,10 +241,6 @@ def test_a_connection_that_the_caller_has_opened_stays_open() -> None:
     assert inbox.Consumer("plain", lambda _: session_of("brief")).process(Message("m")) == "processed"
     assert session_of("brief") == pid
     connections["brief"].close()
-
-
-def test_a_statement_is_cancelled_at_its_deadline() -> None:
-    check_deadline(lambda: inbox.Consumer("plain", book).poll(1), can_cancel=HAS_PSYCOPG)
 
 
 def test_values_in_a_batch_are_stored_as_by_process() -> None:

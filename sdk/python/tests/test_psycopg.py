@@ -26,7 +26,6 @@ from support import (
     TIMEOUT,
     book,
     check_basics,
-    check_deadline,
     disconnect,
     drain,
     fail_once,
@@ -252,10 +251,6 @@ def test_exits_are_passed_on_but_only_that_of_a_handler_counts() -> None:
     with raises(SystemExit):
         raising(SystemExit()).process(Message("m"))
     assert "SystemExit" in last_error()
-
-
-def test_a_statement_is_cancelled_at_its_deadline() -> None:
-    check_deadline(lambda: Consumer(pool, "plain", book).poll(1))
 
 
 def test_one_dead_connection_replaces_the_others_of_its_pool() -> None:

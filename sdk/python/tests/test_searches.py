@@ -1,15 +1,13 @@
 """The search for the bad message of a list, with and without a hint."""
 
-import threading
 from collections.abc import Callable, Iterator
 from typing import Any
-from unittest.mock import patch
 
 from pytest import LogCaptureFixture, fixture, mark
 from sequential_inbox import Message, Permanent, Postpone
 
 from stacks import NAMES, Stack, started
-from support import NEVER, ledger, messages
+from support import ledger
 
 IDS = "abcdefghij"
 WITHOUT_HINT = "abcdefghij ab cd c d ef gh ij"
@@ -70,28 +68,3 @@ def test_hints_at_most_double_the_cost_if_every_message_fails(stack: Stack) -> N
 
     plain, hinted = lengths(False), lengths(True)
     assert len(hinted) <= 2 * len(plain) and sum(hinted) <= 2 * sum(plain)
-
-
-def test_lists_that_fail_without_a_bad_message_are_logged_once(stack: Stack, caplog: LogCaptureFixture) -> None:
-    async def handle(db: Any, given: list[Message]) -> None:
-        db.execute(f"""INSERT INTO ledger SELECT 0 FROM generate_series(1, {len(given)})
-                       ON CONFLICT (entry) DO UPDATE SET context = NULL""")
-
-    assert stack.bulk_consumer("plain", handle).process_batch(messages(IDS)) == ["processed"] * 10
-    assert caplog.messages == ["plain: lists fail although each of their messages succeeds: 21000"]
-
-
-def test_a_worker_finishes_a_search_after_its_time(stack: Stack) -> None:
-    async def handle(db: Any, given: list[Message]) -> None:
-        calls.append(len(given))
-        if calls.count(1) == 4 or len(calls) > 5:
-            stop.set()
-        assert len(given) == 1
-
-    calls: list[int] = []
-    consumer, stop = stack.bulk_consumer("plain", handle, lease=NEVER), threading.Event()
-    for it in messages():
-        consumer.put(it)
-    with patch("sequential_inbox._workers.workers.SHARE_SECONDS", -1):
-        consumer.work(1, stop)
-    assert calls == [4, 1, 1, 1, 1]

@@ -3,9 +3,8 @@
 import asyncio
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
-from functools import partial
 from typing import Any, NamedTuple
 
 from pytest import FixtureRequest, fixture, mark, raises
@@ -13,10 +12,10 @@ from sequential_inbox import Message, Outcome, bulk
 from sequential_inbox import sqlalchemy as inbox
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.exc import IntegrityError, ResourceClosedError, SQLAlchemyError
-from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from stacks import SQLALCHEMY
+from stacks import SQLALCHEMY, settled, started
 from support import (
     HAS_PSYCOPG,
     NEVER,
@@ -50,16 +49,6 @@ class Entry(Base):
     message_id: Mapped[str]
 
 
-@contextmanager
-def started(driver: str) -> Iterator[tuple[asyncio.Runner, AsyncEngine]]:
-    with asyncio.Runner() as runner:
-        engine = create_async_engine(f"postgresql+{driver}://", pool_size=1, max_overflow=0)
-        try:
-            yield runner, engine
-        finally:
-            runner.run(engine.dispose())
-
-
 def book(session: Session | AsyncSession, message: Message) -> None:
     session.add(Entry(message_id=message.id))  # only the consumer flushes it
     fail_once(message)
@@ -78,9 +67,9 @@ def test_the_same_with_asyncio(driver: str) -> None:
             stop.set()
 
     stop = asyncio.Event()
-    with started(driver) as (runner, engine):
-        consumer = inbox.AsyncConsumer(engine, "steps", handle)
-        check_basics(lambda it: runner.run(consumer.process(it)), lambda: runner.run(consumer.work(1, stop)))
+    with started(driver) as own:
+        consumer = own.consumer("steps", handle)
+        check_basics(lambda it: own.run(consumer.process(it)), lambda: own.run(consumer.work(1, stop)))
 
 
 def test_hooks_run_once_and_on_their_side_of_the_commit() -> None:
@@ -143,12 +132,12 @@ def test_a_statement_that_outlives_its_handler_is_a_failure_and_ends() -> None:
         await asyncio.to_thread(until, lambda: value(sleepers))
 
     for driver in ASYNC_DRIVERS:
-        with started(driver) as (runner, engine):
-            assert runner.run(inbox.AsyncConsumer(engine, "plain", handle).process(Message(driver))) == "retry"
+        with started(driver) as own:
+            assert own.run(own.consumer("plain", handle).process(Message(driver))) == "retry"
             assert "while one of its statements was running" in last_error()
             until(lambda: not value(sleepers))
             with raises(SQLAlchemyError):
-                runner.get_loop().run_until_complete(tasks.pop())
+                own.run(settled(tasks.pop()))
 
 
 def test_the_wrong_engine_or_message_is_refused() -> None:
@@ -165,7 +154,6 @@ class Stack(NamedTuple):
 
     consumer: Callable[..., Any]
     run: Callable[[Any], Any]
-    can_cancel: bool = True
 
     def process_batch(self, handle: Callable[[Session, Message], object], **options: Any) -> Any:
         return self.run(self.consumer("plain", handle, batch_size=4, **options).process_batch(messages()))
@@ -173,21 +161,12 @@ class Stack(NamedTuple):
 
 @fixture(params=SQLALCHEMY)
 def stack(request: FixtureRequest) -> Iterator[Stack]:
-    if request.param not in ASYNC_DRIVERS:
-        own = create_engine(f"postgresql+{request.param}://", pool_size=1, max_overflow=0)
-        yield Stack(partial(inbox.Consumer, own), lambda it: it, can_cancel=request.param != "psycopg2")
-        own.dispose()
-        return
+    def consumer(name: str, handle: Any, **options: Any) -> Any:
+        adapted = (lambda session, it: session.run_sync(handle, it)) if own.runner else handle
+        return own.consumer_class(own.source, name, adapted, **options)
 
-    def consumer(name: str, handle: Any, **options: Any) -> inbox.AsyncConsumer:
-        return inbox.AsyncConsumer(async_engine, name, lambda session, it: session.run_sync(handle, it), **options)
-
-    with started(request.param) as (runner, async_engine):
-        yield Stack(consumer, runner.run)
-
-
-def test_a_statement_is_cancelled_at_its_deadline(stack: Stack) -> None:
-    check_deadline(lambda: stack.run(stack.consumer("plain", book).poll(1)), stack.can_cancel)
+    with started(request.param) as own:
+        yield Stack(consumer, own.run)
 
 
 def test_a_deadline_closes_no_other_connection() -> None:

@@ -27,6 +27,7 @@ from support import (
     PATIENCE,
     TIMEOUT,
     at_commit,
+    check_deadline,
     disconnect,
     execute,
     last_error,
@@ -40,6 +41,7 @@ from support import (
 )
 
 LEVEL = "SHOW transaction_isolation"
+WITH_PSYCOPG2 = ["psycopg2"] if HAS_PSYCOPG else ["psycopg2", "django"]
 
 
 @fixture(params=NAMES, scope="module")
@@ -170,6 +172,12 @@ def test_an_invalid_message_fails_the_transaction_of_the_caller(stack: Stack) ->
     assert value("SELECT count(*) FROM inbox.inbox_messages") == 1
 
 
+@mark.parametrize("name", NAMES)
+def test_a_statement_is_cancelled_at_its_deadline(name: str) -> None:
+    with started(name) as own:
+        check_deadline(lambda: own.run(own.consumer("plain", own.book).poll(1)), can_cancel=name not in WITH_PSYCOPG2)
+
+
 def test_put_replaces_a_dead_connection(stack: Stack) -> None:
     async def name_it() -> None:
         async with stack.transaction() as db:
@@ -181,7 +189,7 @@ def test_put_replaces_a_dead_connection(stack: Stack) -> None:
     assert stored() == ["m"]
 
 
-@mark.parametrize("name", [it for it in NAMES if it != "psycopg2" and (HAS_PSYCOPG or it != "django")])
+@mark.parametrize("name", [it for it in NAMES if it not in WITH_PSYCOPG2])
 def test_an_interruption_cancels_no_commit(name: str) -> None:
     """Ctrl-C makes asyncio's runner cancel its task. psycopg2 cannot be interrupted."""
 
