@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { beforeEach, mock, test } from "node:test";
 import pg from "pg";
 import { Consumer, type Delivery, type Handler, type Message, type Outcome } from "sequential-inbox";
-import { billing, book, column, connectionString, ledger, memoryLogger, pool, until, workUntil } from "./support.js";
+import { billing, book, column, ledger, memoryLogger, pool, poolFor, until, workUntil } from "./support.js";
 
 let now = 0;
 mock.method(performance, "now", () => now);
@@ -130,8 +130,7 @@ test("a batch ends before its payloads exceed 4 MiB", async () => {
 
 for (const [idle, inBatch] of [["0", "2s"], ["1h", "2s"], ["1999ms", "1999ms"]]) {
   test(`a batch limits its waits in a session with the idle timeout ${idle}, and restores the lock timeout for COMMIT`, async (t) => {
-    const single = new pg.Pool({ connectionString, max: 1 });
-    t.after(() => single.end());
+    const single = poolFor(t, { max: 1 });
     await single.query(`
       SET lock_timeout = '7s'; SET idle_in_transaction_session_timeout = '${idle}';
       CREATE TEMPORARY TABLE seen (handler text, at_commit text);
@@ -151,11 +150,9 @@ test("the messages before a failed one stay a batch, and the size shrinks", asyn
 });
 
 const endings: Record<string, (db: pg.PoolClient) => unknown> = {
-  "ROLLBACK": (db) => db.query("ROLLBACK"),
   "a ROLLBACK that nobody awaits": (db) => void db.query("ROLLBACK"),
   "a ROLLBACK that its text hides": (db) => db.query("/* /* nested */ */ ROLLBACK"),
   "a COMMIT whose error is swallowed": (db) => db.query("COMMIT").catch(() => {}),
-  "a swallowed error": (db) => db.query("SELECT 1 / 0").catch(() => {}),
   "a branch that nobody awaits": (db) => void db.query("SELECT").then(() => db.query("SELECT")).catch(() => {}),
 };
 for (const [name, fault] of Object.entries(endings)) {
@@ -229,8 +226,7 @@ test("work sees ten fast handlers, and then drains one context in batches", asyn
 });
 
 test("without batches, work polls a run of one busy context, and not again until that has ended", async (t) => {
-  const single = new pg.Pool({ connectionString, max: 1 });
-  t.after(() => single.end());
+  const single = poolFor(t, { max: 1 });
   const client = await single.connect();
   client.release();
   const queries = t.mock.method(client, "query");

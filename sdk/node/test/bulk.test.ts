@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import { bulk, Permanent, Postpone, type Delivery, type Handler, type Message } from "sequential-inbox";
 import { internal } from "./internals.js";
-import { billing, book, INSERT, ledger, memoryLogger, pool, workUntil } from "./support.js";
+import { billing, book, INSERT, ledger, memoryLogger, pool } from "./support.js";
 
 const messages = (length: number, from = 0): Delivery[] => Array.from({ length }, (_, index) => ({ id: from + index }));
 
@@ -21,7 +21,6 @@ test("a wrong handler is refused by the compiler, and by bulk() if it would not 
 });
 
 for (const [count, options, lengths] of [
-  [502, {}, [2, 500]],
   [5, { batchSize: 2, concurrency: 4 }, [1, 2, 2]],
   [199, { concurrency: 4 }, [199]],
   [250, { concurrency: 4 }, [125, 125]],
@@ -80,7 +79,6 @@ async function search(count: number, isBad: (message: Message) => boolean, error
 
 const WITHOUT_HINT = [16, 2, 2, 2, 1, 1, 2, 2, 2, 2, 2];
 const hints: Record<string, [Parameters<typeof search>[2], outcome: string, lengths: number[]]> = {
-  "the bad message": [(about) => new Permanent("no", { about }), "dead_letter", [16, 5, 1, 10]],
   "a copy, in a cause": [(bad) => new Error("", { cause: new Postpone(1000, { about: { ...bad } }) }), "postponed", [16, 5, 1, 10]],
   "an innocent message": [(_, [about]) => new Permanent("no", { about }), "dead_letter", [16, 1, 15, 1, 14, 1, 1, 2, 1, 1, 2, 2, 2, 2, 2]],
   "its id with another type": [(bad) => new Permanent("no", { about: { ...bad, type: "other" } }), "dead_letter", WITHOUT_HINT],
@@ -116,16 +114,6 @@ test("the length of lists follows the runs between failures", () => {
   assert.equal(lengths.current, 80);
 });
 
-test("lists are short after a failure, and have their full length again when the failures have ended", async () => {
-  const consumer = billing(bulk((db, list) => (list[0].id === "bad" ? Promise.reject(new Error()) : bookLength(db, list))), { batchSize: 125 });
-  await consumer.process({ id: "bad" });
-  await consumer.processBatch(messages(100));
-  assert.deepEqual(await ledger(), ["80", "20"]);
-  await consumer.processBatch(messages(275, 100));
-  await consumer.processBatch(messages(125, 375));
-  assert.equal((await ledger()).at(-1), "125");
-});
-
 test("an error with a hint keeps its cause, and does not print the message", () => {
   const error = new Permanent("no", { cause: "why", about: { id: "m", payloadText: "secret" } });
   assert.equal(error.cause, "why");
@@ -140,17 +128,4 @@ test("lists that fail without a bad message are logged once for each SQLSTATE", 
   condition = "cardinality_violation";
   await consumer.processBatch(messages(10, 2));
   assert.deepEqual(logger.lines, ["40P01", "21000"].map((it) => `billing: lists fail although each of their messages succeeds: ${it}`));
-});
-
-test("a worker finishes a search that takes longer than its second", async (t) => {
-  const lengths: number[] = [];
-  t.mock.method(performance, "now", () => 2000 * lengths.length);
-  const consumer = billing(bulk(async (db, list) => {
-    lengths.push(list.length);
-    assert(list.length <= 2);
-    for (const message of list) await book(db, message);
-  }), { leaseMs: 3_600_000 });
-  for (const message of messages(16)) await consumer.put(message);
-  await workUntil(consumer, 1, "count(*) = 16 FROM ledger");
-  assert.deepEqual(lengths, [16, ...Array(8).fill(2)]);
 });

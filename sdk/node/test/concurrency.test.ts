@@ -6,19 +6,18 @@ import { test, type TestContext } from "node:test";
 import { setImmediate as nextIteration } from "node:timers/promises";
 import pg from "pg";
 import { Consumer, type Delivery, type Message } from "sequential-inbox";
-import { billing, book, connectionString, INSERT, ledger, pool, until, workUntil } from "./support.js";
+import { billing, book, INSERT, ledger, pool, poolFor, until, workUntil } from "./support.js";
 
 /** The first letter of an id is its context. */
 const messages = (ids: string): Delivery[] => ids.split(" ").map((id) => ({ id, context: id[0] }));
 
 /** Returns a pool, and the most connections that were in use or asked for at once. */
 function watchedPool(t: TestContext, max: number): { pool: pg.Pool; peak: number } {
-  const watched = { pool: new pg.Pool({ connectionString, max }), peak: 0 };
+  const watched = { pool: poolFor(t, { max }), peak: 0 };
   watched.pool.on("acquire", () => {
     const { totalCount, idleCount, waitingCount } = watched.pool;
     watched.peak = Math.max(watched.peak, totalCount - idleCount + waitingCount);
   });
-  t.after(() => watched.pool.end());
   return watched;
 }
 
@@ -61,7 +60,7 @@ test("a pool of one connection has one task", async (t) => {
 });
 
 test("the pool's timeout touches no message while another task has a connection", async (t) => {
-  const own = watchedPool(t, 3).pool;
+  const own = poolFor(t, { max: 3 });
   const borrowed = await Promise.all([own.connect(), own.connect(), own.connect()]);
   borrowed.pop()?.release();
   own.options.connectionTimeoutMillis = 1; // only now, because it also limits a login
@@ -75,7 +74,7 @@ test("the pool's timeout touches no message while another task has a connection"
 });
 
 test("a call in a handler that holds the only permit does not wait for one", async (t) => {
-  const small = watchedPool(t, 2).pool;
+  const small = poolFor(t, { max: 2 });
   const inner = new Consumer(small, "billing", book, { concurrency: 2 });
   const options = { concurrency: 2, timeoutMs: 60_000 };
   const orders = new Consumer(small, "orders", (_, { id }) => inner.processBatch(messages(`x${id} y${id}`)), options);
@@ -94,7 +93,7 @@ test("a handler's call on another pool keeps its concurrency, and one back on it
 });
 
 test("handlers that hold all permits can call each other's pools", async (t) => {
-  const [left, right] = [watchedPool(t, 2).pool, watchedPool(t, 2).pool];
+  const [left, right] = [poolFor(t, { max: 2 }), poolFor(t, { max: 2 })];
   const options = { concurrency: 2, timeoutMs: 60_000 };
   const call = (own: pg.Pool, other: pg.Pool, id: string): Promise<string[]> => new Consumer(own, "orders", async () => {
     await pool.query(INSERT, ["started"]);
@@ -105,7 +104,7 @@ test("handlers that hold all permits can call each other's pools", async (t) => 
 });
 
 test("in a small pool, another consumer's workers get their connections, and a handler gets a second one", async (t) => {
-  const [small, stop] = [watchedPool(t, 6).pool, new AbortController()];
+  const [small, stop] = [poolFor(t, { max: 6 }), new AbortController()];
   const mail: Consumer = new Consumer(small, "mail", async (db, message) => {
     if (message.id === "x") await mail.put({ id: "y" }); // this wakes the second worker, which queues for a permit
     await small.query(INSERT, ["started"]);
@@ -122,7 +121,7 @@ test("in a small pool, another consumer's workers get their connections, and a h
 });
 
 test("a consumer without the option takes permits too, so that every handler gets a second connection", async (t) => {
-  const small = watchedPool(t, 3).pool;
+  const small = poolFor(t, { max: 3 });
   const borrow = (_: unknown, { id }: Message): Promise<unknown> => small.query(INSERT, [id]);
   const concurrent = new Consumer(small, "billing", async (db, message) => {
     await pool.query(INSERT, ["started"]);
@@ -141,7 +140,7 @@ test("a consumer without the option takes permits too, so that every handler get
 });
 
 test("the workers of all consumers together leave a permit to the loop", async (t) => {
-  const small = watchedPool(t, 5).pool;
+  const small = poolFor(t, { max: 5 });
   const reader = new Consumer(small, "billing", book, { concurrency: 16 });
   const consumers = ["mail", "orders"].map((name) => new Consumer(small, name, async (db, message) => {
     await pool.query(INSERT, ["started"]);
@@ -156,7 +155,7 @@ test("the workers of all consumers together leave a permit to the loop", async (
 });
 
 test("a stop ends the workers' wait for a permit", async (t) => {
-  const small = watchedPool(t, 2).pool;
+  const small = poolFor(t, { max: 2 });
   const holder = new Consumer(small, "billing", async () => {
     for (const hasQueued of [false, true]) {
       const stop = new AbortController();
@@ -170,7 +169,7 @@ test("a stop ends the workers' wait for a permit", async (t) => {
 });
 
 test("a finished call does not wait for the permits of its idle tasks", async (t) => {
-  const consumer: Consumer = new Consumer(watchedPool(t, 4).pool, "billing", async (_, { id }) => {
+  const consumer: Consumer = new Consumer(poolFor(t, { max: 4 }), "billing", async (_, { id }) => {
     if (id?.endsWith("slow")) await calls[1];
   }, { concurrency: 3, timeoutMs: 60_000 });
   // Slow handlers get two permits at once, and the third after c1. By then, the task of a1 has queued again, behind them.
@@ -179,7 +178,7 @@ test("a finished call does not wait for the permits of its idle tasks", async (t
 });
 
 test("without the option, workers can use every connection of their pool", async (t) => {
-  const consumer = new Consumer(watchedPool(t, 2).pool, "billing", async (_, { id }) => {
+  const consumer = new Consumer(poolFor(t, { max: 2 }), "billing", async (_, { id }) => {
     await pool.query(INSERT, [id]);
     await until("count(*) = 2 FROM ledger");
   });

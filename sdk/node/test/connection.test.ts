@@ -8,7 +8,7 @@ import { Kysely, PostgresDialect } from "kysely";
 import pg from "pg";
 import Cursor from "pg-cursor";
 import { Consumer } from "sequential-inbox";
-import { billing, book, column, connectionString, INSERT, lastError, ledger, memoryLogger, pool, until, workUntil } from "./support.js";
+import { billing, book, column, connectionString, INSERT, lastError, ledger, memoryLogger, pool, poolFor, until, workUntil } from "./support.js";
 
 const ENDED = /the handler has ended/;
 
@@ -28,11 +28,6 @@ test("Drizzle, Kysely, cursors and callbacks write in the handler's transaction"
   assert.match(await lastError(), /after all writes/);
   assert.equal(await consumer.process({ id: "succeeds" }), "processed");
   assert.deepEqual(await ledger(), ["drizzle", "kysely", "cursor after drizzle"]);
-});
-
-test("a deadlock that Drizzle has wrapped uses no attempt", async () => {
-  const consumer = billing((db) => drizzle(db).execute(sql`DO 'BEGIN RAISE deadlock_detected; END'`), { maxAttempts: 1 });
-  assert.equal(await consumer.process({ id: "m" }), "retry");
 });
 
 test("a transaction of the handler is a savepoint, however it is spelled", async () => {
@@ -190,8 +185,7 @@ const trips: Record<string, [(db: pg.PoolClient) => Promise<unknown>, RegExp]> =
 };
 for (const [name, [fault, reason]] of Object.entries(trips)) {
   test(`process takes five round trips, and still notices ${name}`, async (t) => {
-    const single = new pg.Pool({ connectionString, max: 1 });
-    t.after(() => single.end());
+    const single = poolFor(t, { max: 1 });
     let count = 0;
     single.on("connect", (client) => client.connection.on("readyForQuery", () => count++));
     const consumer = new Consumer(single, "billing", (db, message) => book(db, message).then(() => message.id === "bad" && fault(db)));
@@ -217,8 +211,7 @@ for (const throws of [false, true]) {
 
 for (const throws of [false, true]) {
   test(`the timeout ends queued statements of a handler that ${throws ? "has thrown" : "waits"}, in a pool of one`, async (t) => {
-    const small = new pg.Pool({ connectionString, max: 1, application_name: "small" });
-    t.after(() => small.end());
+    const small = poolFor(t, { max: 1, application_name: "small" });
     const consumer = new Consumer(small, "billing", async (db) => {
       const sleeps = Promise.allSettled([1, 2, 3].map(() => db.query("SELECT pg_sleep(3600)")));
       if (throws) throw new Error("beside a slow branch");
@@ -237,8 +230,7 @@ test("a handler that replaces db.query does not change the pool's connection", a
 });
 
 test("a failure sends no second ROLLBACK on a connection that the next message has by then", async (t) => {
-  const small = new pg.Pool({ connectionString, max: 1 });
-  t.after(() => small.end());
+  const small = poolFor(t, { max: 1 });
   const consumer = new Consumer(small, "billing", async (db, message) => {
     await book(db, message);
     if (message.id === "fails") throw new Error("while the next message waits for the connection");

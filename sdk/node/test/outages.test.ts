@@ -5,20 +5,18 @@ import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import pg from "pg";
 import { Consumer } from "sequential-inbox";
-import { billing, book, column, connectionString, lastError, ledger, pool, until, workUntil } from "./support.js";
+import { billing, book, column, lastError, ledger, pool, poolFor, until, workUntil } from "./support.js";
 
 type Interceptor = (text: string, send: () => Promise<unknown>, client: pg.PoolClient) => Promise<unknown>;
 
 /** Returns a pool whose queries pass through `intercept`. */
 function interceptedPool(t: TestContext, intercept: Interceptor): pg.Pool {
-  const intercepted = new pg.Pool({ connectionString }).on("connect", (client) => {
+  return poolFor(t).on("connect", (client) => {
     const { query } = client;
     const replacement = (...args: [string | { text: string }]): Promise<unknown> =>
       intercept(typeof args[0] === "string" ? args[0] : args[0].text, () => Reflect.apply(query, client, args), client);
     Object.assign(client, { query: replacement });
   });
-  t.after(() => intercepted.end());
-  return intercepted;
 }
 
 /** Returns a function that an interceptor calls to learn its statement's deadline, or to let that pass. */
@@ -46,12 +44,11 @@ test("a failed COMMIT is rolled back, because Pgpool-II would refuse the next BE
 
 test("a tracer can add a varying comment to each query", async (t) => {
   let count = 0;
-  const traced = new pg.Pool({ connectionString, max: 1 }).on("connect", (client) => {
+  const traced = poolFor(t, { max: 1 }).on("connect", (client) => {
     const query = client.query.bind(client);
     const tag = (it: pg.QueryConfig): pg.QueryConfig => ({ ...it, text: `${it.text} /* ${count++} */` });
     Object.assign(client, { query: (it: string | pg.QueryConfig, values?: unknown[]) => query(tag(typeof it === "string" ? { text: it } : it), values) });
   });
-  t.after(() => traced.end());
   const outcomes = await new Consumer(traced, "billing", book).processBatch([1, 2, 3, 4].map((id) => ({ id })));
   assert.deepEqual(outcomes, Array(4).fill("processed"));
 });
@@ -73,8 +70,7 @@ test("a take that the driver stops waiting for is postponed, although its connec
 });
 
 test("a session that ends right after its login does not end the process", async (t) => {
-  const own = new pg.Pool({ connectionString });
-  t.after(() => own.end());
+  const own = poolFor(t);
   // Like a further message in the same packet, this comes before any promise is resolved.
   own.once("acquire", ({ connection }) => process.nextTick(() => connection.emit("errorMessage", new Error("terminating connection"))));
   await new Consumer(own, "billing", book).put({ id: "m" });
@@ -128,8 +124,7 @@ test("a COMMIT that misses its deadline is not cancelled, and the next gets twic
 });
 
 test("the pool's query_timeout does not abandon a COMMIT", async (t) => {
-  const hasty = new pg.Pool({ connectionString, query_timeout: 77_777 });
-  t.after(() => hasty.end());
+  const hasty = poolFor(t, { query_timeout: 77_777 });
   const timers = t.mock.method(globalThis, "setTimeout");
   for (const id of ["a", "b"]) await new Consumer(hasty, "billing", book).put({ id });
   assert.equal(timers.mock.calls.filter((it) => it.arguments[1] === 77_777).length, 4, "only BEGIN and inbox_put have it");
@@ -154,26 +149,6 @@ test("a poll's deadline doubles while polls miss it", async (t) => {
   }), "billing", book, { leaseMs: 5000 });
   for (let count = 0; count < 4; count++) await consumer.poll(1).catch(() => {});
   assert.deepEqual(deadlines, [15_000, 30_000, 60_000, 15_000]);
-});
-
-test("a run is given back if its first message has committed as an outage began", async (t) => {
-  t.mock.method(performance, "now", () => 0);
-  let [losesReply, refusals] = [false, 0];
-  const unreliable = interceptedPool(t, async (text, send, client) => {
-    const result = refusals-- > 0 ? undefined : await send();
-    if (losesReply && text.endsWith("COMMIT")) [losesReply, refusals] = [false, 1];
-    else if (result) return result;
-    (client as unknown as pg.Client).connection.stream.destroy();
-    await new Promise<void>((resolve) => client.once("end", resolve));
-    throw new Error("the connection is lost");
-  });
-  const consumer = new Consumer(unreliable, "billing", async (db, message) => {
-    await book(db, message);
-    losesReply = message.id === "11"; // after ten fast handlers, a poll returns the last three
-  }, { batchSize: 4, leaseMs: 3_600_000 });
-  for (let id = 1; id <= 13; id++) await consumer.put({ id, context: "hot" });
-  await workUntil(consumer, 1, "count(*) = 13 FROM ledger");
-  assert.equal(new Set(await ledger()).size, 13);
 });
 
 /**

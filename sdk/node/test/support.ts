@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spawn, type ChildProcessWithoutNullStreams } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
-import { after, beforeEach } from "node:test";
+import { after, beforeEach, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import pg from "pg";
 import { Consumer, install, type Message } from "sequential-inbox";
@@ -27,6 +27,13 @@ await install(pool);
 await pool.query(readFileSync("../../../../examples/setup.sql", "utf8"));
 beforeEach(() => pool.query("SELECT inbox.inbox_reset(); TRUNCATE ledger RESTART IDENTITY"));
 console.warn = () => {};
+
+/** Returns another pool on this file's database, which ends with the test. */
+export function poolFor(t: TestContext, config: pg.PoolConfig = {}): pg.Pool {
+  const own = new pg.Pool({ connectionString, ...config });
+  t.after(() => own.end());
+  return own;
+}
 
 export const INSERT = "INSERT INTO ledger (message_id) VALUES ($1)";
 

@@ -5,7 +5,7 @@ import { test, type TestContext } from "node:test";
 import pg from "pg";
 import { testTransaction } from "pg-transactional-tests";
 import { Consumer, type Handler } from "sequential-inbox";
-import { book, column, connectionString, drain, INSERT } from "./support.js";
+import { book, column, connectionString, drain, INSERT, poolFor } from "./support.js";
 
 /** Runs the body on a pool whose connection is inside a transaction, and then ends that connection. */
 type SetUp = (t: TestContext, body: (own: pg.Pool) => Promise<void>) => Promise<void>;
@@ -63,16 +63,14 @@ for (const [name, setUp] of Object.entries(setUps)) {
 }
 
 test("outside a transaction, testPool commits nothing either", async (t) => {
-  const own = new pg.Pool({ connectionString });
-  t.after(() => own.end());
+  const own = poolFor(t);
   const message = /no test has begun a transaction/;
   await assert.rejects(new Consumer(own, "billing", book, { testPool: true }).process({ id: "a" }), { code: "25P01", message });
   assert.deepEqual(await committed(), []);
 });
 
 test("if a hook of the pool begins transactions, testPool warns once, unless the runner says that this is a test", async (t) => {
-  const own = new pg.Pool({ connectionString }).on("connect", (client) => void client.query("BEGIN"));
-  t.after(() => own.end());
+  const own = poolFor(t).on("connect", (client) => void client.query("BEGIN"));
   const warnings: string[] = [];
   const options = { testPool: true, logger: { warn: (text: string) => void warnings.push(text) } };
   process.env.NODE_ENV = "test";

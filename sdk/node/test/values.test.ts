@@ -5,7 +5,7 @@ import type { Socket } from "node:net";
 import { test } from "node:test";
 import pg from "pg";
 import { Consumer, Permanent, Postpone, type Message } from "sequential-inbox";
-import { billing, book, column, connectionString, drain, lastError, ledger, pool } from "./support.js";
+import { billing, book, column, drain, lastError, ledger, pool, poolFor } from "./support.js";
 
 test("a field of the wrong type is refused before any SQL", async () => {
   const unused = new pg.Pool();
@@ -98,8 +98,7 @@ test("keys and headers can be bytes, and the handler sees the same text at each 
 });
 
 test("a poll receives a text payload once, and gives it as text and as bytes", async (t) => {
-  const single = new pg.Pool({ connectionString, max: 1, idleTimeoutMillis: 0 });
-  t.after(() => single.end());
+  const single = poolFor(t, { max: 1, idleTimeoutMillis: 0 });
   let socket!: Socket;
   single.on("connect", (client) => (socket = client.connection.stream as Socket));
   const consumer = new Consumer(single, "billing", book);
@@ -189,8 +188,7 @@ for (const original of [{ payload: Buffer.from("old") }, { payloadText: "old" }]
 
 test("the pool's option binary does not garble the inbox's results", async (t) => {
   t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
-  const binary = new pg.Pool({ connectionString, binary: true } as pg.PoolConfig);
-  t.after(() => binary.end());
+  const binary = poolFor(t, { binary: true } as pg.PoolConfig);
   await pool.query("SELECT inbox.inbox_declare_sequence('binary', ordering => 'position')");
   const consumer = new Consumer(binary, "binary", async () => {}, { batchSize: 4 });
   assert.deepEqual(await consumer.processBatch([1, 2, 2, 1].map((id) => ({ id }))), ["processed", "processed", "not_taken", "not_taken"]);
@@ -204,8 +202,7 @@ for (const format of ["hex", "escape"]) {
   test(`the pool's type parsers do not apply to the inbox's results, with bytes in the format ${format}`, async (t) => {
     t.mock.method(performance, "now", () => 0); // a slow handler would end the batch
     const types = { getTypeParser: () => (text: string) => text };
-    const raw = new pg.Pool({ connectionString, types, options: `-c bytea_output=${format}` });
-    t.after(() => raw.end());
+    const raw = poolFor(t, { types, options: `-c bytea_output=${format}` });
     const seen: unknown[] = [];
     const consumer = new Consumer(raw, "billing", async (db) => seen.push((await db.query("SELECT true AS it")).rows[0].it), { batchSize: 4 });
     assert.deepEqual([await consumer.process({ id: 1 }), await consumer.process({ id: 1 })], ["processed", "not_taken"]);

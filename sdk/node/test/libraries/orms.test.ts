@@ -16,7 +16,7 @@ import pg from "pg";
 import { bulk, Consumer, Permanent, withDrizzle, withKnex, withKysely, withPrisma, withTypeOrm, type Handler, type Message } from "sequential-inbox";
 import { DataSource, EntitySchema, type EntityManager } from "typeorm";
 import { PrismaClient, type Prisma } from "../generated/client.js";
-import { billing, book, column, connectionString, drain, lastError, ledger, memoryLogger, pool } from "../support.js";
+import { billing, book, column, connectionString, drain, lastError, ledger, memoryLogger, pool, poolFor } from "../support.js";
 
 const schema = { ledger: pgTable("ledger", { message_id: text().notNull() }) };
 type Database = { ledger: { message_id: string } };
@@ -234,8 +234,7 @@ test("Prisma: its timeout does not apply, and it gets its isolation level", asyn
 });
 
 test("Prisma leaves no listeners on the connection, and a lost connection does not harm the next one", async (t) => {
-  const own = new pg.Pool({ connectionString, max: 1, idleTimeoutMillis: 0 });
-  t.after(() => own.end());
+  const own = poolFor(t, { max: 1, idleTimeoutMillis: 0 });
   const listeners: number[] = [];
   own.on("release", (_, client) => listeners.push(client.listenerCount("error") + client.listenerCount("end")));
   const handle = withPrisma(createPrisma, (tx, { id }) => tx.orm.public.ledger.create({ message_id: String(id) }));
