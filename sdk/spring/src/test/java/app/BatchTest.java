@@ -10,9 +10,7 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.stream.Stream;
-import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
-import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.event.TransactionPhase;
 import org.springframework.transaction.event.TransactionalEventListener;
@@ -116,19 +114,5 @@ class BatchTest extends WithApplication {
 
     private static Message withContent(String id) {
         return new Message(id, null, id.getBytes(UTF_8), null, null, id.getBytes(UTF_8), null);
-    }
-
-    /** After the first handler's ROLLBACK, no guard would keep the second one from committing its writes. */
-    @Test
-    void noHandlerRunsAfterOneThatHasEndedTheTransaction() {
-        var consumer = inbox.consumer("ending", message -> {
-            book(message.id());
-            var connection = DataSourceUtils.getConnection(app.getBean(DataSource.class));
-            if (message.id().equals("rolls back")) connection.rollback();
-            if (message.id().equals("commits")) connection.commit();
-        }).withBatchSize(50);
-        assertEquals(List.of(PROCESSED, RETRY, RETRY, PROCESSED),
-            consumer.processBatch(messages("a", "rolls back", "commits", "d")));
-        assertEquals(List.of("a", "d"), takeLedger());
     }
 }

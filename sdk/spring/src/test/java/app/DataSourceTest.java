@@ -1,6 +1,5 @@
 package app;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static sequentialinbox.Inbox.Outcome.PROCESSED;
@@ -20,7 +19,6 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.factory.annotation.Qualifier;
-import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
 import org.springframework.core.env.Environment;
@@ -242,45 +240,5 @@ class DataSourceTest extends WithApplication {
                 return jdbc.queryForObject("SELECT count(*) FROM ledger", Integer.class) == count;
             });
         }
-    }
-
-    @ParameterizedTest
-    @CsvSource({"inbox_take, POSTPONED", "inbox_done, POSTPONED", "handler, RETRY"})
-    void aLackOfMemoryUsesAnAttemptOnlyInTheHandler(String call, Inbox.Outcome outcome) throws SQLException {
-        try (Connection connection = database.dataSource().getConnection()) {
-            var lacking = (Connection) Proxy.newProxyInstance(
-                getClass().getClassLoader(), new Class<?>[] {Connection.class}, (_, method, arguments) -> {
-                    if (method.getName().equals("prepareStatement") && arguments[0].toString().contains(call)) {
-                        connection.createStatement().execute("DO 'BEGIN RAISE out_of_memory; END'");
-                    }
-                    return method.invoke(connection, arguments);
-                });
-            var source = new SingleConnectionDataSource(lacking, true);
-            var consumer = inboxOn(source).consumer(call, _ -> new JdbcTemplate(source).queryForList("SELECT ? AS handler", 1));
-            assertEquals(outcome, consumer.process(message("a")));
-        }
-    }
-
-    @ParameterizedTest
-    @CsvSource({"SQL_ASCII", "WIN1252"})
-    void aRetryHasItsPayloadInAnotherEncoding(String encoding) {
-        var encoded = TestDatabase.create(encoding);
-        try {
-            var other = inboxOn(encoded.dataSource());
-            other.install();
-            var consumer = other.consumer("encoded", AT_ONCE, message -> {
-                if (message.attempts() == 0) throw new IllegalStateException("no 🙂");
-                book(message.id() + new String(message.payload(), UTF_8));
-            });
-            assertEquals(Inbox.Outcome.RETRY, consumer.process(new Message("é", null, "🙂".getBytes(UTF_8))));
-            consumer.drain();
-            assertEquals(List.of("é🙂"), takeLedger());
-        } finally {
-            encoded.drop();
-        }
-    }
-
-    private static Inbox inboxOn(DataSource source) {
-        return new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
     }
 }

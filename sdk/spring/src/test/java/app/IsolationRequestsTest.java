@@ -21,10 +21,8 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Primary;
-import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
@@ -132,8 +130,7 @@ class IsolationRequestsTest extends WithApplication {
                 return connection;
             }
         };
-        var own = new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
-        assertEquals(RETRY, own.consumer("fixed", _ -> app.getBean(Service.class).unnamed()).process(message("a")));
+        assertEquals(RETRY, inboxOn(source).consumer("fixed", _ -> app.getBean(Service.class).unnamed()).process(message("a")));
         var error = jdbc.queryForObject("SELECT last_error FROM mail.inbox_messages WHERE name = 'fixed'", String.class);
         assertTrue(error.contains("only it can set the isolation level"), error);
     }

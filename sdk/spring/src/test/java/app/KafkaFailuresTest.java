@@ -26,13 +26,10 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
-import org.springframework.beans.factory.support.DefaultListableBeanFactory;
-import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.listener.ConcurrentMessageListenerContainer;
 import org.springframework.kafka.listener.MessageListener;
-import sequentialinbox.Inbox;
 import sequentialinbox.Inbox.Message;
 
 /** After an error, a listener either reads on without a gap, or the health indicator is down. */
@@ -154,8 +151,7 @@ class KafkaFailuresTest extends WithApplication {
                 return super.getConnection();
             }
         };
-        var own = new Inbox(new JdbcTemplate(source), new Inbox.Transactions(source, new DefaultListableBeanFactory()), "mail");
-        var consumer = own.consumer("hooked", _ -> {});
+        var consumer = inboxOn(source).consumer("hooked", _ -> {});
         isMissing.set(true);
         listen(record -> {
             try {

@@ -10,7 +10,6 @@ import org.junit.jupiter.api.Test;
 import org.springframework.kafka.config.ConcurrentKafkaListenerContainerFactory;
 import org.springframework.kafka.listener.BatchListenerFailedException;
 import org.springframework.kafka.listener.BatchMessageListener;
-import sequentialinbox.Inbox;
 import sequentialinbox.Inbox.Message;
 
 /** What the container of inboxBatchListeners does after an exception. */

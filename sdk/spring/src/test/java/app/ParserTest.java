@@ -1,6 +1,7 @@
 package app;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -30,6 +31,16 @@ class ParserTest {
     }
 
     @Test
+    void jacksonsSyntaxErrorIsPermanentButATombstoneIsNot() {
+        Inbox.Parser<String> json = bytes -> new JsonFactory().createParser(ObjectReadContext.empty(), bytes).nextToken().name();
+        assertPermanent("not json".getBytes(UTF_8), json);
+
+        var tombstone = new Inbox.Message("id", null, null);
+        assertNull(tombstone.parse(json));
+        assertEquals("deleted", tombstone.parse(bytes -> bytes == null ? "deleted" : "kept"));
+    }
+
+    @Test
     void truncatedOrMalformedAvroIsPermanent() {
         var reader = new GenericDatumReader<>(Schema.create(Schema.Type.STRING));
         var endless = new byte[] {-1, -1, -1, -1, -1, -1, -1, -1, -1, -1, -1};
@@ -56,7 +67,7 @@ class ParserTest {
     @Test
     void aSchemaRegistrysOutageIsRepeated() {
         var errors = List.of(new EOFException("it has hung up"), new SerializationException("no schema", new Exception("503")),
-            new IllegalArgumentException(new Inbox.Postpone(Duration.ofSeconds(1))));
+            new Exception("503"), new IllegalArgumentException(new Inbox.Postpone(Duration.ofSeconds(1))));
         for (var error : errors) {
             assertThrows(IllegalStateException.class, () -> parse(new byte[0], throwing(error)));
             assertThrows(IllegalStateException.class, () -> identify(new byte[0], throwing(error)));

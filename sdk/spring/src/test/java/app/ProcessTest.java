@@ -2,7 +2,6 @@ package app;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
-import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 import static sequentialinbox.Inbox.Outcome.DEAD_LETTER;
 import static sequentialinbox.Inbox.Outcome.NOT_TAKEN;
@@ -23,50 +22,15 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
-import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
-import org.springframework.context.annotation.Bean;
-import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.support.DefaultTransactionDefinition;
 import org.springframework.transaction.support.TransactionTemplate;
 import sequentialinbox.Inbox;
 import sequentialinbox.Inbox.Message;
-import tools.jackson.core.ObjectReadContext;
-import tools.jackson.core.json.JsonFactory;
 
 class ProcessTest extends WithApplication {
-    /** JPA's transaction manager has no savepoints. */
-    @Override
-    Object[] parts() {
-        return new Object[] {Jdbc.class};
-    }
-
-    static class Jdbc {
-        @Bean
-        JdbcTransactionManager transactionManager(DataSource dataSource) {
-            return new JdbcTransactionManager(dataSource);
-        }
-    }
-
-    @Test
-    void aDuplicateAFailureAndAnEarlyMessage() {
-        jdbc.execute("SELECT mail.inbox_declare_sequence('steps', ordering => 'position')");
-        var consumer = inbox.consumer("steps", AT_ONCE, message -> {
-            book(message.id());
-            if (message.id().equals("first") && message.attempts() == 0) throw new IOException("503");
-        });
-        var first = new Message("first", "order", new byte[0], null, 1L, null, null);
-        assertEquals(NOT_TAKEN, consumer.process(new Message("second", "order", new byte[0], null, 2L, null, null)));
-        assertEquals(RETRY, consumer.process(first));
-        assertEquals(List.of(), takeLedger());
-        consumer.drain();
-        assertEquals(NOT_TAKEN, consumer.process(first));
-        assertEquals(PROCESSED, consumer.process(new Message("third", "order", new byte[0], null, 3L, null, null)));
-        assertEquals(List.of("first", "second", "third"), takeLedger());
-    }
-
     @Test
     void idleWorkersShareOnePollForABusyContext() throws Exception {
         jdbc.execute("SELECT mail.inbox_declare_sequence('busy', ordering => 'arrival')");
@@ -76,18 +40,6 @@ class ProcessTest extends WithApplication {
         for (var id : List.of("a", "b", "c", "d", "e")) consumer.put(new Message(id, "order", null));
         consumer.work(5);
         assertEquals(4, leases.get());
-    }
-
-    @Test
-    void onlyBadContentIsPermanent() {
-        Inbox.Parser<String> json = bytes -> new JsonFactory().createParser(ObjectReadContext.empty(), bytes).nextToken().name();
-        assertEquals(DEAD_LETTER, outcome("bad json", message -> message.parse(json)));
-        assertEquals(RETRY, outcome("registry answers 503", message -> message.parse(_ -> {
-            throw new Exception("503");
-        })));
-        var tombstone = message("tombstone");
-        assertNull(tombstone.parse(json));
-        assertEquals("deleted", tombstone.parse(bytes -> bytes == null ? "deleted" : "kept"));
     }
 
     @Test

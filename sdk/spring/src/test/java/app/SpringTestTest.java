@@ -9,7 +9,6 @@ import java.sql.SQLException;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
-import org.springframework.beans.factory.support.DefaultListableBeanFactory;
 import org.springframework.boot.autoconfigure.ImportAutoConfiguration;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
@@ -110,8 +109,7 @@ class SpringTestTest {
     void aSingleConnectionIsNotCommitted() throws SQLException {
         try (var connection = DATABASE.dataSource().getConnection()) {
             var source = new SingleConnectionDataSource(connection, true);
-            var transactions = new Inbox.Transactions(source, new DefaultListableBeanFactory());
-            var consumer = new Inbox(new JdbcTemplate(source), transactions, "mail").consumer("tested", _ -> {});
+            var consumer = WithDatabase.inboxOn(source).consumer("tested", _ -> {});
             new TransactionTemplate(new JdbcTransactionManager(source)).executeWithoutResult(test -> {
                 test.setRollbackOnly();
                 new JdbcTemplate(source).update("INSERT INTO ledger (id) VALUES ('fixture')");

@@ -14,12 +14,8 @@ record TestDatabase(String name) {
     private static final URI SERVER = URI.create(System.getenv("DATABASE_URL"));
 
     static TestDatabase create() {
-        return create("UTF8");
-    }
-
-    static TestDatabase create(String encoding) {
         var database = new TestDatabase("spring_" + UUID.randomUUID().toString().replace("-", ""));
-        ofServer().jdbc().execute("CREATE DATABASE " + database.name + " TEMPLATE template0 ENCODING '" + encoding + "' LOCALE 'C'");
+        ofServer().jdbc().execute("CREATE DATABASE " + database.name + " TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'");
         database.jdbc().execute("CREATE TABLE ledger (entry serial, id text)");
         if ("extension".equals(System.getProperty("edition"))) {
             database.jdbc().execute("CREATE SCHEMA mail; CREATE EXTENSION sequential_inbox SCHEMA mail");

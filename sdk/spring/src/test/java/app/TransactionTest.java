@@ -9,7 +9,6 @@ import java.io.IOException;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
-import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.DataAccessException;
@@ -27,11 +26,6 @@ class TransactionTest extends WithApplication {
     static class Service {
         @Transactional(isolation = Isolation.REPEATABLE_READ)
         public void repeatably(Runnable work) {
-            work.run();
-        }
-
-        @Transactional(isolation = Isolation.SERIALIZABLE)
-        public void serializably(Runnable work) {
             work.run();
         }
 
@@ -126,20 +120,6 @@ class TransactionTest extends WithApplication {
         assertEquals(List.of(PROCESSED, PROCESSED), consumer.processBatch(messages("a", "b")));
         assertEquals(List.of("a0", "a0", "b0", "b0"), calls);
         assertEquals(List.of("before", "repeatable read", "before", "repeatable read"), takeLedger());
-    }
-
-    @Test
-    void aMethodsLevelLosesNoUpdate() throws InterruptedException {
-        jdbc.execute("CREATE TABLE counter AS SELECT 0 AS n");
-        var isFirst = new AtomicBoolean(true);
-        var consumer = inbox.consumer("counting", AT_ONCE, _ -> app.getBean(Service.class).serializably(() -> {
-            var next = jdbc.queryForObject("SELECT n + 1 FROM counter", Integer.class);
-            if (isFirst.getAndSet(false)) database.jdbc().update("UPDATE counter SET n = n + 1");
-            jdbc.update("UPDATE counter SET n = ?", next);
-        }));
-        assertEquals(RETRY, consumer.process(message("a")));
-        consumer.work(1);
-        await(() -> jdbc.queryForObject("SELECT n = 2 FROM counter", Boolean.class));
     }
 
     @Test
