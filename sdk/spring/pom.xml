@@ -64,7 +64,7 @@
         <targetPath>sequentialinbox</targetPath>
       </resource>
       <resource>
-        <directory>.</directory>
+        <directory>../..</directory>
         <includes><include>LICENSE-*</include></includes>
         <targetPath>META-INF</targetPath>
       </resource>
