@@ -11,6 +11,11 @@ use super::{
     text::{headers, identifier, without_nul},
 };
 
+/// A claim only runs in a transaction, so it tells the inbox to skip its guard against autocommit. The server evaluates
+/// the WHERE clause first.
+const SKIP_GUARD: &str =
+    "WHERE pg_catalog.set_config('inbox.autocommit_guard', 'off', true) IS NOT NULL";
+
 /// Identifies one message for `inbox_claim` and `inbox_fail`.
 ///
 /// [`process`](Self::process) calls both for you, around your work. The other methods are the single calls:
@@ -87,14 +92,26 @@ impl<'a> Key<'a> {
         })
     }
 
-    /// A call only runs in a transaction, so it tells the inbox to skip its guard against autocommit. The server
-    /// evaluates the WHERE clause first.
     fn claiming<T: DeserializeOwned>(self, expression: &str) -> Call<'a, T> {
-        let sql = format!(
-            "SELECT {expression}::text
-             WHERE pg_catalog.set_config('inbox.autocommit_guard', 'off', true) IS NOT NULL"
-        );
+        let sql = format!("SELECT {expression}::text {SKIP_GUARD}");
         Call::new(sql, self.values(), read_json).in_schema(self.schema)
+    }
+
+    /// Returns a statement that claims the message, and selects one of two expressions. It has no parameters, so other
+    /// statements can follow it in the same request. The names are in hexadecimal, which no character can break out of.
+    pub(super) fn claim_sql(self, if_new: &str, if_duplicate: &str) -> String {
+        let [name, id] = [self.consumer_or_type, self.id].map(|it| {
+            let digits = hex::encode(&*identifier(it));
+            format!("pg_catalog.convert_from(pg_catalog.decode('{digits}', 'hex'), 'UTF8')")
+        });
+        let instance = self.instance.map(|it| format!(", '{}'::bigint", it.0));
+        let claim = format!(
+            "@.inbox_claim({name}, {id}{})",
+            instance.unwrap_or_default()
+        );
+        let sql =
+            format!("SELECT CASE WHEN {claim} THEN {if_new} ELSE {if_duplicate} END {SKIP_GUARD}");
+        Call::new(sql, [], |_| Ok(())).in_schema(self.schema).sql()
     }
 
     /// Stores the message as FAILED and deletes its claim, so that a resend is processed. Until then, the message is a

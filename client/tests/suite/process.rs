@@ -411,6 +411,20 @@ fn work_that_ends_the_transaction_is_an_error_that_says_so() {
     });
 }
 
+/// The claim has its names in the statement's text, and the failure has them as parameters.
+#[test]
+fn quotes_and_escapes_in_a_key_stay_text() {
+    with_each_driver("", |case| {
+        let case = Case {
+            key: Key::new("bill'ing", "'); SELECT $1 \\ \u{e9}@.x"),
+            runtime: case.runtime.clone(),
+            ..*case
+        };
+        case.expect_dead_letter(&[Sql(DIVIDE)], "division by zero");
+        case.expect_one_effect();
+    });
+}
+
 #[test]
 fn a_text_that_the_database_cannot_encode_is_escaped() {
     let create = "CREATE DATABASE latin1 ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0";

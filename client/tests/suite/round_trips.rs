@@ -177,7 +177,7 @@ fn a_consumer_needs_five_round_trips_and_four_once_begin_flies_with_the_take() {
 
 /// The counts include BEGIN, and one statement of the work.
 #[test]
-fn key_process_needs_five_round_trips_with_tokio_postgres_six_with_postgres_and_nine_with_sqlx() {
+fn key_process_needs_five_round_trips_and_eight_with_sqlx() {
     on_one_thread(async {
         let (database, message) = (Inbox::new(), &Message::new("noted", "", b""));
         let proxy = Proxy::start(&database);
@@ -198,21 +198,17 @@ fn key_process_needs_five_round_trips_with_tokio_postgres_six_with_postgres_and_
             let (tx, key) = (client.transaction().unwrap(), Key::new("notes", "postgres"));
             key.process_sync(tx, message, |db| Ok(db.batch_execute(WRITE)?))
                 .unwrap();
-            assert_eq!(proxy.traffic().round_trips, 6);
+            assert_eq!(proxy.traffic().round_trips, 5);
         });
 
         let mut connection = proxy.sqlx_pool().acquire().await.unwrap();
-        let mut trips = 0;
-        for id in ["sqlx prepares the claim", "sqlx"] {
-            let tx = connection.begin().await.unwrap();
-            let work = async |db: &mut PgConnection| with_sqlx(db, message, ()).await;
-            Key::new("notes", id)
-                .process(tx, message, work)
-                .await
-                .unwrap();
-            trips = proxy.traffic().round_trips;
-        }
-        assert_eq!((trips, database.count("ledger")), (9, 4));
+        proxy.traffic();
+        let tx = connection.begin().await.unwrap();
+        let work = async |db: &mut PgConnection| with_sqlx(db, message, ()).await;
+        let key = Key::new("notes", "sqlx");
+        key.process(tx, message, work).await.unwrap();
+        assert_eq!(proxy.traffic().round_trips, 8);
+        assert_eq!(database.count("ledger"), 3);
     });
 }
 

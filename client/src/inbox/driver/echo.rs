@@ -20,8 +20,12 @@ impl Echo {
         Self(NEXT.fetch_add(1, Relaxed))
     }
 
+    pub(crate) fn literal(&self) -> String {
+        format!("'inbox {}'", self.0)
+    }
+
     pub(crate) fn sql(&self) -> String {
-        format!("SELECT 'inbox {}'", self.0)
+        format!("SELECT {}", self.literal())
     }
 
     /// Returns these statements, followed by the echo.
@@ -29,8 +33,12 @@ impl Echo {
         format!("{sql}; {}", self.sql())
     }
 
+    pub(crate) fn is_answer(&self, answer: Option<&str>) -> bool {
+        answer == Some(&format!("inbox {}", self.0))
+    }
+
     pub(crate) fn expect(&self, answer: Option<String>) -> Result<(), Error> {
-        match answer == Some(format!("inbox {}", self.0)) {
+        match self.is_answer(answer.as_deref()) {
             true => Ok(()),
             false => Err(Error::database(
                 "a COPY of the handler was refused or left unfinished",

@@ -2,23 +2,17 @@
 
 use std::mem::ManuallyDrop;
 
-use futures_util::{
-    FutureExt,
-    future::{BoxFuture, try_join},
-};
+use futures_util::future::BoxFuture;
 use tokio_postgres::{
     Client, IsolationLevel, SimpleQueryMessage, Transaction,
     types::{ToSql, Type},
 };
 
 use super::{
-    Driver, Executor, Isolation, Nesting, Row, Value,
-    echo::Echo,
-    require_test,
+    Driver, Executor, Isolation, Nesting, Row, Value, require_test,
     transaction::{self, Statements, WORK, Work, check_work},
 };
 use crate::inbox::{
-    call::Call,
     deadline::{DEADLINE, within},
     error::{Error, HandlerError},
 };
@@ -173,30 +167,6 @@ pub(crate) async fn send_commit(
     Ok(ManuallyDrop::new(transaction))
 }
 
-async fn script(transaction: &Transaction<'_>, sql: String) -> Result<Option<String>, Error> {
-    let answer = transaction.simple_query(&sql).await;
-    answer.map(last_text).map_err(Error::database)
-}
-
-/// Sends two requests in one flight. If both fail, this returns the first one's error. The second one's is then only a
-/// consequence, but can be seen earlier if the driver's task delivers both answers between our polls of the two futures.
-pub(crate) async fn in_one_flight<A, B>(
-    first: impl Future<Output = Result<A, Error>>,
-    second: impl Future<Output = Result<B, Error>>,
-) -> Result<(A, B), Error> {
-    // The driver sends requests in the order in which their futures are first polled.
-    let (first, second) = try_join(first, second.map(Ok)).await?;
-    Ok((first, second?))
-}
-
-/// Sends the savepoint in the claim's flight. After a duplicate, it is needless but harmless.
-async fn open(transaction: &Transaction<'_>, claim: Call<'_, bool>) -> Result<bool, Error> {
-    let echo = Echo::new();
-    let savepoint = script(transaction, echo.after(&format!("SAVEPOINT {WORK}")));
-    let (is_new, answer) = in_one_flight(claim.run(transaction), savepoint).await?;
-    echo.expect(answer).map(|()| is_new)
-}
-
 /// deadpool wraps the driver's transaction in a type of its own, which has the same methods.
 macro_rules! impl_transaction {
     ($type:ty) => {
@@ -210,11 +180,10 @@ macro_rules! impl_transaction {
             }
 
             fn script(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>> {
-                Box::pin(script(self, sql))
-            }
-
-            fn open<'t>(&'t mut self, claim: Call<'t, bool>) -> BoxFuture<'t, Result<bool, Error>> {
-                Box::pin(open(self, claim))
+                Box::pin(async move {
+                    let answer = self.simple_query(&sql).await;
+                    answer.map(last_text).map_err(Error::database)
+                })
             }
 
             fn end_with_commit<'t>(self) -> BoxFuture<'t, Result<(), Error>>
@@ -269,21 +238,4 @@ async fn savepoint(client: &mut Client) -> Result<Transaction<'_>, Error> {
         client.transaction().await.map_err(Error::database)?,
     ));
     outer.savepoint("inbox_test").await.map_err(Error::database)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::ready;
-
-    use tokio::task::yield_now;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_flight_reports_its_first_error_even_if_the_second_is_seen_earlier() {
-        let failure = |text: &'static str| Err::<(), _>(Error::database(text));
-        let first = yield_now().map(|()| failure("cause"));
-        let result = in_one_flight(first, ready(failure("consequence"))).await;
-        assert!(format!("{result:?}").contains("cause"), "{result:?}");
-    }
 }

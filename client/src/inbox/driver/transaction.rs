@@ -3,10 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Row, Value, echo::Echo};
-use crate::inbox::{
-    call::Call,
-    error::{Error, HandlerError},
-};
+use crate::inbox::error::{Error, HandlerError};
 
 /// The savepoint between the claim and the work.
 pub(crate) const WORK: &str = "inbox_work";
@@ -61,20 +58,6 @@ pub trait Statements: Send {
 
     /// Runs statements in one request, and returns the text in their last row.
     fn script(&mut self, sql: String) -> BoxFuture<'_, Result<Option<String>, Error>>;
-
-    /// Claims the message, and sets the savepoint for its work. Returns `false` for a duplicate.
-    fn open<'t>(&'t mut self, claim: Call<'t, bool>) -> BoxFuture<'t, Result<bool, Error>>
-    where
-        Self: Sized,
-    {
-        Box::pin(async move {
-            let is_new = claim.run_in(self).await?;
-            if is_new {
-                execute(self, &format!("SAVEPOINT {WORK}")).await?;
-            }
-            Ok(is_new)
-        })
-    }
 
     fn end_with_commit<'t>(self) -> BoxFuture<'t, Result<(), Error>>
     where

@@ -12,7 +12,10 @@
 
 use std::mem::ManuallyDrop;
 
-use futures_util::future::BoxFuture;
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, try_join},
+};
 use self_cell::{MutBorrow, self_cell};
 use tokio_postgres::{Client, Transaction};
 
@@ -20,10 +23,7 @@ use crate::{
     inbox::{
         call::Call,
         deadline::{DEADLINE, within},
-        driver::{
-            Driver,
-            tokio_postgres::{in_one_flight, send_commit},
-        },
+        driver::{Driver, tokio_postgres::send_commit},
         error::Error,
     },
     processing::{
@@ -92,6 +92,17 @@ impl Keeper<Client> for Kept {
     }
 }
 
+/// Sends two requests in one flight. If both fail, this returns the first one's error. The second one's is then only a
+/// consequence, but can be seen earlier if the driver's task delivers both answers between our polls of the two futures.
+async fn in_one_flight<A, B>(
+    first: impl Future<Output = Result<A, Error>>,
+    second: impl Future<Output = Result<B, Error>>,
+) -> Result<(A, B), Error> {
+    // The driver sends requests in the order in which their futures are first polled.
+    let (first, second) = try_join(first, second.map(Ok)).await?;
+    Ok((first, second?))
+}
+
 /// A dead connection is noticed as soon as without the take behind it, because BEGIN has an answer of its own.
 async fn send_begin(transaction: &Transaction<'_>, sql: Option<String>) -> Result<(), Error> {
     let Some(sql) = sql else { return Ok(()) };
@@ -148,5 +159,22 @@ impl<'c> Loan<'c, Client> for Pipelined<'c> {
             self.idle = Some(Idle::Committed(send_commit(transaction).await?));
             Ok(())
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use tokio::task::yield_now;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_flight_reports_its_first_error_even_if_the_second_is_seen_earlier() {
+        let failure = |text: &'static str| Err::<(), _>(Error::database(text));
+        let first = yield_now().map(|()| failure("cause"));
+        let result = in_one_flight(first, ready(failure("consequence"))).await;
+        assert!(format!("{result:?}").contains("cause"), "{result:?}");
     }
 }
