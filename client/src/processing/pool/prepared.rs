@@ -39,8 +39,16 @@ const SURVIVOR: &str = "(SELECT ''::bytea FROM pg_catalog.pg_prepared_statements
 struct Trust {
     /// How many more statements may be prepared.
     allowance: usize,
-    /// The last recycling that our statements are known to have survived. `None` until one is prepared.
-    last_recycling: Option<usize>,
+    statements: Statements,
+}
+
+/// Whether our statements survive the pool's recycling of that connection.
+#[derive(Clone, Copy)]
+enum Statements {
+    None,
+    /// The first was prepared after so many recyclings.
+    Untried(usize),
+    Survive,
 }
 
 /// The cache stands for its connection, because deadpool has no place for our own data.
@@ -61,14 +69,14 @@ impl Prepared {
         Some(TRUSTS.lock().iter().find(|it| self.is(&it.0))?.1)
     }
 
-    fn allow(&self, allowance: usize, last_recycling: Option<usize>) {
+    fn allow(&self, allowance: usize, statements: Statements) {
         let mut all = TRUSTS.lock();
         all.retain(|it| it.0.strong_count() > 0 && !self.is(&it.0));
         all.push((
             Arc::downgrade(&self.cache),
             Trust {
                 allowance,
-                last_recycling,
+                statements,
             },
         ));
     }
@@ -84,10 +92,11 @@ impl Prepared {
         let statement = self.cache.prepare_typed(transaction.client(), &sql, &types);
         let statement = statement.await.map_err(Error::database)?;
         if self.cache.size() > size {
-            self.allow(
-                trust.allowance - 1,
-                trust.last_recycling.or(Some(self.recycle_count)),
-            );
+            let statements = match trust.statements {
+                Statements::None => Statements::Untried(self.recycle_count),
+                known => known,
+            };
+            self.allow(trust.allowance - 1, statements);
         }
         (call.read)(Row::all(transaction.query(&statement, &values).await)?)
     }
@@ -102,8 +111,8 @@ impl Prepared {
         let sql = format!("{}, {SURVIVOR}", call.sql());
         let rows = Executor::query(transaction, sql, call.values).await?;
         match rows.iter().flat_map(|it| &it.bytes).any(Option::is_some) {
-            true => self.allow(trust.allowance, Some(usize::MAX)),
-            false => self.allow(0, None),
+            true => self.allow(trust.allowance, Statements::Survive),
+            false => self.allow(0, Statements::None),
         }
         (call.read)(rows)
     }
@@ -120,21 +129,25 @@ impl Sender for Prepared {
                 None => {
                     let taken = call.run(transaction).await?;
                     let is_direct = announced_pid(transaction) == Some(taken.session.pid);
-                    self.allow(if is_direct { MOST_STATEMENTS } else { 0 }, None);
+                    self.allow(
+                        if is_direct { MOST_STATEMENTS } else { 0 },
+                        Statements::None,
+                    );
                     Ok(Some(taken))
                 }
                 Some(Trust { allowance: 0, .. }) => call.run(transaction).await.map(Some),
-                Some(trust)
-                    if trust
-                        .last_recycling
-                        .is_some_and(|it| it < self.recycle_count) =>
-                {
+                Some(
+                    trust @ Trust {
+                        statements: Statements::Untried(since),
+                        ..
+                    },
+                ) if since < self.recycle_count => {
                     self.run_and_check(transaction, call, trust).await.map(Some)
                 }
                 Some(trust) => match self.run(transaction, call, trust).await {
                     // The statement is gone, as after a handler's DEALLOCATE ALL.
                     Err(error) if error.sqlstate() == Some("26000") => {
-                        self.allow(0, None);
+                        self.allow(0, Statements::None);
                         Ok(None)
                     }
                     result => result.map(Some),
