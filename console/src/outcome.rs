@@ -17,6 +17,9 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(40);
 /// How many statements are on their way at once.
 pub(crate) const PIPELINE: usize = 20;
 
+/// `inbox_retry` and `inbox_force` both refuse such a dead letter, so neither button can repair it.
+const SKIP_IF_RESENT: &str = "If a message has arrived again with a context, skip its dead letter.";
+
 /// What an action did to one target.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
@@ -68,9 +71,13 @@ impl Outcome {
                 format!(
                     "{not_done}. Fix the cause of the rejection, or use “Process anyway”. \
                      A message without a payload, or without the context that it needs, must be resent. \
+                     {SKIP_IF_RESENT} \
                      For a Kafka record without an id, repair identify, rewind the consumer group, and then skip it. \
                      If two messages have one id, have this one sent with a new id, and skip it."
                 )
+            }
+            Self::Refused if action.runs_messages() => {
+                format!("{not_done} in the current state. {SKIP_IF_RESENT}")
             }
             Self::Refused => format!("{not_done} in the current state."),
             Self::Stale => format!("{targets} had already changed."),

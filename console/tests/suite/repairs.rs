@@ -213,6 +213,19 @@ fn bulk_retries_leave_out_dead_letters_without_a_payload() {
     assert_eq!(order.drain(), ["placed"]);
 }
 
+#[test]
+fn a_dead_letter_that_was_resent_with_a_context_is_to_be_skipped() {
+    let order = Order::new(CONDITIONS, &[]);
+    let Order { console, database } = &order;
+    database.execute("SELECT inbox_record_failure('order', 'placed', NULL, '', type => 'placed')");
+    order.put("placed");
+    for form in ["retry=all", "force=all", "force_in_order=all"] {
+        let answer = console.post("/?status=dead", &format!("{form}&confirmed=yes"));
+        assert_says(answer, "arrived again with a context, skip its dead letter");
+    }
+    assert_eq!(order.drain(), ["placed"]);
+}
+
 const CLAIM: &str = "SELECT inbox_claim('placed', 'placed', inbox_sequence('order', 'order-1'))";
 
 #[test]
