@@ -39,16 +39,16 @@ const SURVIVOR: &str = "(SELECT ''::bytea FROM pg_catalog.pg_prepared_statements
 struct Trust {
     /// How many more statements may be prepared.
     allowance: usize,
-    statements: Statements,
+    survival: Survival,
 }
 
 /// Whether our statements survive the pool's recycling of that connection.
 #[derive(Clone, Copy)]
-enum Statements {
-    None,
+enum Survival {
+    NothingPrepared,
     /// The first was prepared after so many recyclings.
     Untried(usize),
-    Survive,
+    Proven,
 }
 
 /// The cache stands for its connection, because deadpool has no place for our own data.
@@ -69,14 +69,14 @@ impl Prepared {
         Some(TRUSTS.lock().iter().find(|it| self.is(&it.0))?.1)
     }
 
-    fn allow(&self, allowance: usize, statements: Statements) {
+    fn allow(&self, allowance: usize, survival: Survival) {
         let mut all = TRUSTS.lock();
         all.retain(|it| it.0.strong_count() > 0 && !self.is(&it.0));
         all.push((
             Arc::downgrade(&self.cache),
             Trust {
                 allowance,
-                statements,
+                survival,
             },
         ));
     }
@@ -92,11 +92,11 @@ impl Prepared {
         let statement = self.cache.prepare_typed(transaction.client(), &sql, &types);
         let statement = statement.await.map_err(Error::database)?;
         if self.cache.size() > size {
-            let statements = match trust.statements {
-                Statements::None => Statements::Untried(self.recycle_count),
+            let survival = match trust.survival {
+                Survival::NothingPrepared => Survival::Untried(self.recycle_count),
                 known => known,
             };
-            self.allow(trust.allowance - 1, statements);
+            self.allow(trust.allowance - 1, survival);
         }
         (call.read)(Row::all(transaction.query(&statement, &values).await)?)
     }
@@ -111,8 +111,8 @@ impl Prepared {
         let sql = format!("{}, {SURVIVOR}", call.sql());
         let rows = Executor::query(transaction, sql, call.values).await?;
         match rows.iter().flat_map(|it| &it.bytes).any(Option::is_some) {
-            true => self.allow(trust.allowance, Statements::Survive),
-            false => self.allow(0, Statements::None),
+            true => self.allow(trust.allowance, Survival::Proven),
+            false => self.allow(0, Survival::NothingPrepared),
         }
         (call.read)(rows)
     }
@@ -131,14 +131,14 @@ impl Sender for Prepared {
                     let is_direct = announced_pid(transaction) == Some(taken.session.pid);
                     self.allow(
                         if is_direct { MOST_STATEMENTS } else { 0 },
-                        Statements::None,
+                        Survival::NothingPrepared,
                     );
                     Ok(Some(taken))
                 }
                 Some(Trust { allowance: 0, .. }) => call.run(transaction).await.map(Some),
                 Some(
                     trust @ Trust {
-                        statements: Statements::Untried(since),
+                        survival: Survival::Untried(since),
                         ..
                     },
                 ) if since < self.recycle_count => {
@@ -147,7 +147,7 @@ impl Sender for Prepared {
                 Some(trust) => match self.run(transaction, call, trust).await {
                     // The statement is gone, as after a handler's DEALLOCATE ALL.
                     Err(error) if error.sqlstate() == Some("26000") => {
-                        self.allow(0, Statements::None);
+                        self.allow(0, Survival::NothingPrepared);
                         Ok(None)
                     }
                     result => result.map(Some),
