@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Builds the extension, and installs it into the private Postgres of `make setup`.
 #
-#     scripts/install-extension.sh release [FOLDER]    with optimisation
-#     scripts/install-extension.sh dev [FOLDER]        quick to build; also builds the demo
+#     scripts/install-extension.sh release [FOLDER]      with optimisation
+#     scripts/install-extension.sh dev [FOLDER]          quick to build; also builds the demo
+#     scripts/install-extension.sh optimised [FOLDER]    the same, but our own crate is optimised
 #
 # With a FOLDER, the files go there instead, under the paths of the installed Postgres. `make install` passes DESTDIR or `/`.
 
@@ -14,8 +15,12 @@ profile=${1:-release}
 destination=${2:-}
 [ -n "$destination" ] || stays_in "$(private_dir)" "$PG_CONFIG" ||
     fail "a copy of $installed_pg_config still uses the original's folders: use Debian's Postgres, or let make install one"
-built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$extension.so
 heading "building the extension ($profile) for Postgres $PG"
+if [ "$profile" = optimised ]; then
+    profile=dev
+    extension_crate+=(--config="profile.dev.package.$extension.opt-level=3")
+fi
+built=$target/$([ "$profile" = dev ] && echo debug || echo "$profile")/lib$extension.so
 # The demo shares the dependencies and the cores. Without it, their features would differ, and `make test` compile them again.
 [ "$profile" != dev ] || extension_crate+=(--package=sequential-inbox-demo)
 cargo build --profile "$profile" "${extension_crate[@]}"

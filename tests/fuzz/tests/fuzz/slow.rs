@@ -1,6 +1,6 @@
 //! The runs with fixed seeds, and the tests of the fuzzer itself.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs, ops::Range, path::Path};
 
 use inbox_fuzz::{
     generate::{self, Api},
@@ -8,7 +8,7 @@ use inbox_fuzz::{
     message::Message,
     run::{Installation, replay},
 };
-use inbox_test_support::releases::inbox_sql_of;
+use inbox_test_support::{releases::inbox_sql_of, with_repeats};
 
 use crate::{INBOX_SQL, assert_clean, run, violations};
 
@@ -27,9 +27,14 @@ fn from(file: &Path) -> Installation {
     Installation::File(file.into())
 }
 
+/// Returns that many seeds, or a quarter of them without the repeats.
+fn seeds(count: u64) -> Range<u64> {
+    1..1 + if with_repeats() { count } else { count / 4 }
+}
+
 #[test]
 fn the_extension_keeps_its_guarantees() {
-    let summary = run(1..201, Installation::Extension, None);
+    let summary = run(seeds(200), Installation::Extension, None);
     assert_clean(&summary);
     assert!(
         summary.compiled_takes > 30 && summary.forwarded_takes > 30,
@@ -39,12 +44,12 @@ fn the_extension_keeps_its_guarantees() {
 
 #[test]
 fn inbox_sql_keeps_its_guarantees() {
-    assert_clean(&run(1..201, INBOX_SQL.into(), None));
+    assert_clean(&run(seeds(200), INBOX_SQL.into(), None));
 }
 
 #[test]
 fn both_editions_treat_ordinary_traffic_alike() {
-    let summary = run(1..41, Installation::Extension, Some(INBOX_SQL.into()));
+    let summary = run(seeds(40), Installation::Extension, Some(INBOX_SQL.into()));
     assert_clean(&summary);
     assert!(summary.compiled_percent() > 50, "{summary:?}");
 }
@@ -63,7 +68,7 @@ fn a_broken_guarantee_is_found() {
 #[test]
 fn the_ordinary_path_has_the_results_of_the_general_path() {
     let general = file(&(inbox_sql() + include_str!("../../../support/general_path.sql")));
-    assert_clean(&run(1..41, INBOX_SQL.into(), Some(from(&general))));
+    assert_clean(&run(seeds(40), INBOX_SQL.into(), Some(from(&general))));
 }
 
 /// Each fault shows in only one way. The traffic must reach it, and the report must be short.
