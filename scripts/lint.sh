@@ -22,9 +22,8 @@ clippy)
     ;;
 doc)
     export RUSTDOCFLAGS=-Dwarnings
-    # Only maintainers read the extension's, and its dependencies take minutes. With the demo, pgrx can use the bindings
-    # of the debug build.
-    ! with_repeats || cargo doc --no-deps "${extension_crate[@]}" --package=sequential-inbox-demo
+    # With the demo, pgrx can use the bindings of the debug build.
+    cargo doc --no-deps "${extension_crate[@]}" --package=sequential-inbox-demo
     cargo doc --no-deps --workspace --exclude="$extension" --all-features
     ;;
 scripts)

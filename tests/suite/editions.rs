@@ -3,7 +3,7 @@
 
 use std::{env, fs, sync::LazyLock, thread};
 
-use inbox_test_support::{Database, releases::INBOX_SQL};
+use inbox_test_support::{Database, releases::INBOX_SQL, with_repeats};
 use throwaway_cluster::Cluster;
 
 #[derive(Debug, Clone, Copy)]
@@ -21,10 +21,22 @@ fn tests_general_path() -> bool {
 
 /// Runs a test for each edition, in a thread whose name a failure shows.
 pub fn in_both_editions(test: impl Fn(Edition) + Sync) {
+    in_editions(&EDITIONS, test);
+}
+
+/// For a slow test of SQL that both editions share. Its run with `inbox.sql` counts as a repeat.
+pub fn in_sampled_editions(test: impl Fn(Edition) + Sync) {
+    match with_repeats() {
+        true => in_both_editions(test),
+        false => in_editions(&[Edition::Extension], test),
+    }
+}
+
+fn in_editions(editions: &[Edition], test: impl Fn(Edition) + Sync) {
     let name = thread::current().name().unwrap_or_default().to_owned();
     let editions = match tests_general_path() || env::var_os("INBOX_SQL").is_some() {
         true => &[Edition::InboxSql][..],
-        false => &EDITIONS,
+        false => editions,
     };
     let failed = editions.iter().copied().filter(|&edition| {
         let thread = thread::Builder::new().name(format!("{name} ({edition:?})"));

@@ -17,9 +17,9 @@ fn shared(test: fn(Example), example: Example) {
     test(example);
 }
 
-/// Makes tests such as `needs_cpu::rust_sqlx::quick_cases`.
+/// Makes tests such as `needs_cpu::rust_sqlx::quick_cases`. Those after `then` count as repeats.
 macro_rules! tests {
-    ($($name:ident: $example:ident => [$($test:ident),*];)*) => {$(
+    ($($name:ident: $example:ident => [$($test:ident),*] $(then [$($repeat:ident),+])?;)*) => {$(
         mod $name {
             #[test]
             fn quick_cases() {
@@ -31,6 +31,12 @@ macro_rules! tests {
                     crate::needs_cpu::shared(crate::recovery::$test, crate::Example::$example);
                 }
             )*
+            $(mod repeats {$(
+                #[test]
+                fn $repeat() {
+                    crate::needs_cpu::shared(crate::recovery::$repeat, crate::Example::$example);
+                }
+            )+})?
         }
     )*};
 }
@@ -72,7 +78,7 @@ mod tools {
         backlog_tests!(Psycopg);
 
         tests! {
-            psycopg: Psycopg => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+            psycopg: Psycopg => [batches_with_inbox_sql] then [process_with_inbox_sql, put_with_the_extension];
         }
 
         mod other_drivers {
@@ -91,11 +97,11 @@ mod tools {
         backlog_tests!(Typescript);
 
         tests! {
-            typescript: Typescript => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+            typescript: Typescript => [batches_with_inbox_sql] then [process_with_inbox_sql, put_with_the_extension];
         }
     }
 
     tests! {
-        spring: Spring => [process_with_inbox_sql, put_with_the_extension, batches_with_inbox_sql];
+        spring: Spring => [batches_with_inbox_sql] then [process_with_inbox_sql, put_with_the_extension];
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::months::{manual, recipes};
-use crate::{editions::in_both_editions, quiet::QuietSession};
+use crate::{editions::in_sampled_editions, quiet::QuietSession};
 
 /// Contexts of each kind. Together they are more than a new retention rewrites at once.
 const SMALL: u64 = 300;
@@ -177,7 +177,7 @@ fn grow(session: &mut QuietSession, kinds: &[&str], count: u64) -> Vec<u64> {
 
 #[test]
 fn no_routine_call_grows_with_the_contexts() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = QuietSession::new(edition);
         session.run(include_str!("../../support/finished.sql"));
         session.run(LIVE);
@@ -202,7 +202,7 @@ fn no_routine_call_grows_with_the_contexts() {
 
 #[test]
 fn each_public_function_is_measured() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let public = format!(
             "SELECT proname FROM pg_proc WHERE proname ^@ 'inbox_' AND proname <> ALL ('{NOT_MEASURED}')"
         );

@@ -5,10 +5,9 @@ use std::{fs, time::Duration};
 use inbox_test_support::{
     Database,
     inbox::{Session, server_error, sqlstate},
-    releases::INBOX_SQL,
 };
 
-use crate::installing::EXTENSION;
+use crate::editions::in_sampled_editions;
 
 /// How much CPU time a session may take. Unlike the time on the clock, it does not depend on what else is running.
 const CPU_TIME: Duration = Duration::from_secs(20);
@@ -172,9 +171,9 @@ fn call(database: &Database, limit: &Limit, size: u64) -> Option<String> {
 
 #[test]
 fn a_value_over_its_limit_is_refused_at_once() {
-    for install in [EXTENSION, INBOX_SQL] {
+    in_sampled_editions(|edition| {
         let database = Database::bare();
-        database.execute(install);
+        database.execute(edition.installation());
         database.execute(
             r#"SELECT inbox_declare_sequence('positions', '1 day', '[{"type": "p"}]', 'position');
                SELECT inbox_declare_sequence('s', '1 day', '[{"type": "a"}, {"type": "b", "releaseCondition": {"predecessor": "a"}}]');
@@ -205,5 +204,5 @@ fn a_value_over_its_limit_is_refused_at_once() {
         session.run("SELECT inbox_fail('billing', 'error', error => repeat('é', 10 << 20))");
         let error = "SELECT length(last_error) FROM inbox_lookup('billing', 'error')";
         assert_eq!(session.value::<i32>(error, &[]), 1_000_000);
-    }
+    });
 }

@@ -2,7 +2,7 @@
 
 use inbox_test_support::{Database, cluster};
 
-use crate::editions::{EDITIONS, Edition, in_both_editions};
+use crate::editions::{EDITIONS, Edition, in_sampled_editions};
 
 /// Returns an inbox, and the name of a role with monitor access to it.
 fn monitored(edition: Edition) -> (Database, String) {
@@ -31,7 +31,7 @@ fn samples(database: &Database, role: &str, value: &str, condition: &str) -> Vec
 
 #[test]
 fn messages_from_put_are_ready_or_waiting() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
@@ -67,7 +67,7 @@ fn messages_from_put_are_ready_or_waiting() {
 
 #[test]
 fn a_leased_message_does_not_count_as_unfetched() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_put('mail', '1', payload => '');
@@ -90,7 +90,7 @@ fn a_leased_message_does_not_count_as_unfetched() {
 
 #[test]
 fn a_put_during_a_handler_counts_as_unfetched_until_the_next_poll() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_declare_sequence('line', ordering => 'arrival');
@@ -121,7 +121,7 @@ fn a_put_during_a_handler_counts_as_unfetched_until_the_next_poll() {
 /// These are the inputs of the critical alerts, and of `SequentialInboxLeaseExpired`.
 #[test]
 fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         database.execute(
             r#"SELECT inbox_declare_sequence('order', messages => '[{"type": "a"}, {"type": "b"}]');
@@ -158,7 +158,7 @@ fn a_handler_beyond_its_lease_does_not_count_as_unfetched() {
 
 #[test]
 fn a_pause_is_shown_with_the_labels_of_the_ages() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         database.execute(
             "SELECT inbox_declare_sequence('customer', ordering => 'arrival'),
@@ -200,7 +200,7 @@ fn a_pause_is_shown_with_the_labels_of_the_ages() {
 
 #[test]
 fn a_skipped_position_does_not_count_as_processed() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, _) = monitored(edition);
         // 2 is a gap, 4 is skipped, 5 is a dead letter that holds nothing back, 7 is missing, and 8 is forced.
         database.execute(
@@ -236,7 +236,7 @@ fn a_skipped_position_does_not_count_as_processed() {
 /// These are the inputs of the alert `SequentialInboxHousekeepingNotRun`.
 #[test]
 fn scheduled_housekeeping_reports_its_last_run() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let (database, role) = monitored(edition);
         let is_recent = "value > date_part('epoch', pg_postmaster_start_time())";
         let status = || samples(&database, &role, is_recent, "name ~ 'last_run|preloaded'");

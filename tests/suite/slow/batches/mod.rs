@@ -13,7 +13,7 @@ use std::{
 
 use calls::Call;
 use fastrand::Rng;
-use inbox_test_support::Database;
+use inbox_test_support::{Database, with_repeats};
 use postgres::{Client, SimpleQueryMessage};
 use producer::{CONSUMERS, Message, Producer};
 
@@ -31,7 +31,8 @@ fn batches_of_inbox_sql_equal_single_calls() {
 }
 
 fn seeds() -> usize {
-    env::var("BATCH_SEEDS").map_or(120, |it| it.parse().unwrap())
+    let default = if with_repeats() { 120 } else { 60 };
+    env::var("BATCH_SEEDS").map_or(default, |it| it.parse().unwrap())
 }
 
 fn compare(install: &str) -> Inbox {

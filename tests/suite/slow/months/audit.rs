@@ -1,7 +1,7 @@
 //! What `inbox_claims` and `inbox_lookup` say about a message, and what `inbox_annotate` adds (G8).
 
 use super::warnings;
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::{ACCOUNT, LINE, ORDER};
 
 const TYPED: &str = r#"SELECT inbox_declare_sequence('typed', ordering => 'arrival',
@@ -18,7 +18,7 @@ const KINDS: [(&str, &str); 5] = [
 
 #[test]
 fn the_time_of_a_put_is_not_the_time_of_processing() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[LINE, ACCOUNT, TYPED, ORDER]);
         for (consumer, rest) in KINDS {
             session.put(&format!("'{consumer}', 'm', {rest}"));
@@ -38,7 +38,7 @@ fn the_time_of_a_put_is_not_the_time_of_processing() {
 /// Only a message that runs at its delivery is processed at the time of its claim.
 #[test]
 fn a_message_of_a_stream_has_its_time_unless_it_was_stored() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[LINE, ACCOUNT]);
         for consumer in ["line", "account"] {
             let message = |id, context, position| {
@@ -72,7 +72,7 @@ fn a_message_of_a_stream_has_its_time_unless_it_was_stored() {
 
 #[test]
 fn a_lookup_by_consumer_finds_each_of_its_types() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[TYPED, ORDER]);
         let lookup = |name: &str, id: &str| {
             format!(
@@ -100,7 +100,7 @@ fn a_lookup_by_consumer_finds_each_of_its_types() {
 #[test]
 fn every_kind_of_consumer_can_annotate() {
     for is_stored in [false, true] {
-        in_both_editions(|edition| {
+        in_sampled_editions(|edition| {
             let session = &mut edition.session(&[LINE, ACCOUNT, TYPED, ORDER]);
             session.run("SELECT inbox_grant('pg_monitor', 'consumer')");
             for (consumer, rest) in KINDS {
@@ -133,7 +133,7 @@ fn every_kind_of_consumer_can_annotate() {
 
 #[test]
 fn an_annotation_never_goes_to_another_message_with_the_same_id() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[ORDER]);
         let annotate = r#"SELECT inbox_annotate('order', 'm', '{"a": 1}')"#;
         session.process("'order', 'm', 'c', 'x', 'placed'");

@@ -1,7 +1,7 @@
 //! The recipes of the manual that skip gaps after a time, and keep a history.
 
 use super::{manual, recipes};
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::Session;
 
 const METER: &str = "SELECT inbox_declare_sequence('meter', ordering => 'position')";
@@ -25,7 +25,7 @@ fn skip_gaps(session: &mut Session) -> usize {
 
 #[test]
 fn g7_only_old_gaps_of_this_consumer_are_skipped() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[METER, OTHER]);
         session.decline(&reading("old", 3));
         session.dead_letter(&reading("failed", 1));
@@ -51,7 +51,7 @@ fn g7_only_old_gaps_of_this_consumer_are_skipped() {
 
 #[test]
 fn g7_the_job_leaves_a_gap_that_a_handler_is_filling() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[METER]);
         session.decline(&reading("a", 2));
         session.let_time_pass("2 hours");
@@ -67,7 +67,7 @@ fn g7_the_job_leaves_a_gap_that_a_handler_is_filling() {
 
 #[test]
 fn g8_a_message_of_a_skipped_gap_is_a_dead_letter_that_blocks_nothing() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[METER]);
         session.decline(&reading("a", 3));
         session.let_time_pass("2 hours");
@@ -92,7 +92,7 @@ fn g4_the_history_has_one_row_for_each_processed_message() {
     let mut lines = page.lines();
     let insert = lines.find(|line| line.starts_with("INSERT INTO history"));
     let prepare = format!("PREPARE keep AS {}", insert.unwrap());
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[METER, table]);
         session.run(&prepare);
         let mut deliver = |position, fails| {

@@ -5,7 +5,7 @@ use std::thread;
 use inbox_test_support::{inbox::Session as Claimer, retention::pack};
 
 use super::{manual, recipes};
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 
 const ARRIVAL: &str = "SELECT inbox_declare_sequence('billing', '90 days', ordering => 'arrival')";
 const POSITION: &str = "SELECT inbox_declare_sequence('billing', ordering => 'position')";
@@ -33,7 +33,7 @@ fn no_message_waits_for_the_manuals_claim_with_an_instance() {
     let page = manual("claim-and-fail.md");
     let script = String::from_iter(recipes(&page, "## With a type and a sequence"));
     let (until_the_work_fails, _) = script.split_once("ROLLBACK TO").unwrap();
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[until_the_work_fails, "COMMIT"]);
         session.expect("SELECT count(*) FROM inbox_claims", "1");
         // The context's other messages arrive.
@@ -59,7 +59,7 @@ fn g1_a_stream_keeps_its_ids_when_its_ordering_changes() {
         (POSITION, CONDITIONS),
         (ARRIVAL, POSITION),
     ] {
-        in_both_editions(|edition| {
+        in_sampled_editions(|edition| {
             let session = &mut edition.session(&[old]);
             session.process(messages[0]);
             pack(&mut Claimer::new(&session.database));
@@ -102,7 +102,7 @@ fn g1_a_sequence_that_ends_keeps_its_saved_ids_when_its_ordering_changes() {
         "'billing', '7', 'c', 'x', 'b', 2",
     ];
     for (old, new) in [("conditions", "position"), ("position", "conditions")] {
-        in_both_editions(|edition| {
+        in_sampled_editions(|edition| {
             let session = &mut edition.session(&[&declare(old)]);
             session.process(first);
             session.run(save);
@@ -120,7 +120,7 @@ fn g1_a_sequence_that_ends_keeps_its_saved_ids_when_its_ordering_changes() {
 fn erasing_a_context_includes_its_invalid_messages() {
     let page = manual("recipes.md");
     let erase = recipes(&page, "## Erase one person's data").nth(1).unwrap();
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[&POSITION.replace("billing", "cart")]);
         session.process("'cart', 'reused', 'c8', 'Ada', NULL, 1");
         session.dead_letter(r#"'cart', NULL, 'c9', 'Bob', "position" => 1"#);
@@ -155,7 +155,7 @@ fn erasing_a_context_includes_its_invalid_messages() {
 fn a_retired_consumer_leaves_nothing_behind() {
     let [delete, drop] = retirement();
     for (declaration, context) in KINDS {
-        in_both_editions(|edition| {
+        in_sampled_editions(|edition| {
             let session = &mut edition.session(&[declaration]);
             session.process(&format!("'billing', 'm1', {context}, 'x', 'a', 1"));
             session.run("SELECT inbox_pause('billing')");
@@ -187,7 +187,7 @@ fn a_retired_consumer_leaves_nothing_behind() {
 #[test]
 fn retiring_commits_in_batches_blocks_no_other_consumer_and_spares_a_late_message() {
     let [delete, _] = retirement();
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[POSITION, &POSITION.replace("billing", "other")]);
         session
             .run("SELECT inbox_sequence('billing', n::text) FROM generate_series(1001, 2010) AS n");

@@ -3,7 +3,7 @@
 use inbox_test_support::dump::SlowDump;
 
 use super::old_inbox;
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::{Session, server};
 
 fn declare(days: u32) -> String {
@@ -20,7 +20,7 @@ fn days_in(relation: &str) -> String {
 
 #[test]
 fn two_changes_survive_an_upgrade_and_a_dump() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut old_inbox();
         session.run(&declare(14));
         session.run("SELECT inbox_sequence('order', n::text) FROM generate_series(1, 2100) AS n");

@@ -3,7 +3,7 @@
 use postgres::{Config, NoTls};
 
 use super::{manual, recipes};
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::Session;
 
 /// Returns the SQL below a heading, for an inbox in the `search_path`.
@@ -15,7 +15,7 @@ fn production(heading: &str) -> String {
 #[test]
 fn an_autoscaler_sees_a_message_that_was_put_during_the_last_handler() {
     let due = production("## Autoscaling");
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
         let worker = &mut edition.session(&[declaration]);
         worker.put("'billing', 'first', 'c', 'x'");
@@ -43,7 +43,7 @@ fn only_a_message_that_keeps_failing_raises_an_alert() {
     const FAILING: &str = "sequential_inbox_oldest_failing_seconds";
     let alerts = alerts() + " WHERE name ~ 'failing'";
     let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for (declaration, context) in [("", "NULL"), (declaration, "'c'")] {
             let session = &mut edition.session(&[declaration]);
             let message = format!("'billing', 'm', {context}, 'x'");
@@ -74,7 +74,7 @@ fn only_a_message_that_keeps_failing_raises_an_alert() {
 fn hours_of_postponements_raise_an_alert_and_one_long_delay_does_not() {
     let alerts = alerts() + " WHERE name ~ 'failing'";
     let declaration = "SELECT inbox_declare_sequence('billing', ordering => 'arrival')";
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for (declaration, context) in [("", "NULL"), (declaration, "'c'")] {
             let session = &mut edition.session(&[declaration]);
             let message = format!("'billing', 'm', {context}, 'x'");
@@ -104,7 +104,7 @@ fn hours_of_postponements_raise_an_alert_and_one_long_delay_does_not() {
 
 #[test]
 fn missing_housekeeping_raises_an_alert() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[]);
         session.expect(&alerts(), "housekeeping_not_run");
         session.housekeep();
@@ -118,7 +118,7 @@ fn missing_housekeeping_raises_an_alert() {
 fn a_payload_is_not_replaced_while_a_worker_has_the_old_one() {
     let page = manual("repairs.md");
     let replace = recipes(&page, "## Replace a payload").nth(1).unwrap();
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[]);
         let message = "'billing', 'evt-9', NULL, 'old'";
         let poll = "SELECT payload_text FROM inbox_poll('billing', lease => '1 hour')";
@@ -136,7 +136,7 @@ fn a_payload_is_not_replaced_while_a_worker_has_the_old_one() {
 #[test]
 fn an_operator_can_end_a_stuck_transaction() {
     let page = manual("repairs.md");
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let operator = &mut edition.session(&[]);
         let name = operator.database.name().to_owned();
         let (role, service) = (format!("on_call_{name}"), format!("service_{name}"));

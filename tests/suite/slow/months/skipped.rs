@@ -1,7 +1,7 @@
 //! A skipped message keeps its row and its errors for `dead_letter_retention`, and never shows as processed (G8).
 
 use super::old_inbox;
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::{ACCOUNT, LINE, ORDER, Session};
 
 const TRIP: &str = r#"SELECT inbox_declare_sequence('trip', '14 days',
@@ -51,7 +51,7 @@ fn live(session: &mut Session, weeks: u32) {
 
 #[test]
 fn g8_a_skipped_message_stays_for_the_retention_of_dead_letters() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[LINE, ACCOUNT, TRIP, ORDER]);
         skip_one_of_each_kind(session);
         live(session, 4);
@@ -66,7 +66,7 @@ fn g8_a_skipped_message_stays_for_the_retention_of_dead_letters() {
 
 #[test]
 fn g8_a_claim_that_outlives_the_row_still_says_skipped() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut old_inbox();
         session.run(&[LINE, ACCOUNT].join(";"));
         lengthen_retentions(session);
@@ -95,7 +95,7 @@ fn g8_a_claim_that_outlives_the_row_still_says_skipped() {
 
 #[test]
 fn a_skipped_message_can_be_released_after_its_claim_has_expired() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[]);
         let message = "'mail', 'm', NULL, 'x'";
         session.dead_letter(message);

@@ -1,12 +1,12 @@
 //! Statements that succeed, but probably do not do what their author wants.
 
 use super::warnings;
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::session::{LINE, ORDER};
 
 #[test]
 fn a_pause_of_an_unknown_consumer_warns() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let session = &mut edition.session(&[LINE, ORDER]);
         session.process("'claims', 'm', NULL, 'x'");
         session.dead_letter("'fails', 'm', NULL, 'x'");

@@ -2,12 +2,12 @@
 
 use crate::{
     cost::{Growth, assert_growth, measure},
-    editions::in_both_editions,
+    editions::in_sampled_editions,
 };
 
 #[test]
 fn g9_housekeeping_reads_no_dead_letter_that_it_keeps() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 300, |session, name, size| {
             session.run(&format!(
                 r#"SELECT inbox_declare_sequence('{name}', messages => '[{{"type": "{name}.a"}}]');
@@ -28,7 +28,7 @@ fn g9_housekeeping_reads_no_dead_letter_that_it_keeps() {
 /// belongs to an instance that is still open. The first kind all have the same time, as if one statement had made them.
 #[test]
 fn g9_housekeeping_reads_one_batch_of_the_overdue_dead_letters_that_must_stay() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 100, |session, name, size| {
             let stored = |consumer: &str| {
                 format!("SELECT count(*) FROM inbox_messages WHERE name = '{consumer} {name}'")
@@ -67,7 +67,7 @@ fn g9_housekeeping_reads_one_batch_of_the_overdue_dead_letters_that_must_stay() 
 
 #[test]
 fn one_statement_fails_many_messages_in_linear_time() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Linear, 200, |session, name, size| {
             session.run(&format!(
                 r#"SELECT inbox_declare_sequence('{name}', messages => '[{{"type": "{name}.a"}}]')"#

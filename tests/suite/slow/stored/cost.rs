@@ -3,14 +3,14 @@
 
 use crate::{
     cost::{ALL, Growth, Ordering, assert_growth, measure, measure_procedure},
-    editions::in_both_editions,
+    editions::in_sampled_editions,
     quiet::QuietSession,
     session::{ACCOUNT, LINE, ORDER, SKIPPING_LINE, Session},
 };
 
 #[test]
 fn a_poll_does_not_read_leased_contexts() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 60, |session, name, leased| {
             Ordering::Conditions.declare(session, name);
             session.run(&Ordering::Conditions.batch("put", name, 1, 2 * (leased + 10), 2));
@@ -25,7 +25,7 @@ fn a_poll_does_not_read_leased_contexts() {
 
 #[test]
 fn a_poll_does_not_lock_leased_contexts() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut worker = edition.session(&[ORDER]);
         let mut poller = worker.another();
         worker.put("'order', '1', 'c', 'x', 'placed'");
@@ -42,7 +42,7 @@ fn a_poll_does_not_lock_leased_contexts() {
 /// As after a deployment. Each of these polls returns one message, which is `alone`.
 #[test]
 fn a_poll_does_not_read_all_expired_leases() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for ordering in [Ordering::Plain, Ordering::Arrival] {
             assert_growth(edition, Growth::Constant, 60, |session, name, size| {
                 ordering.declare(session, name);
@@ -58,7 +58,7 @@ fn a_poll_does_not_read_all_expired_leases() {
 
 #[test]
 fn a_poll_of_many_contexts_is_linear() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Linear, 200, |session, name, size| {
             Ordering::Arrival.declare(session, name);
             session.run(&Ordering::Arrival.batch("put", name, 1, size, 1));
@@ -85,7 +85,7 @@ fn put_during_a_handler(session: &mut Session, name: &str, last: u64) {
 /// If one call had to place them all, a `statement_timeout` would end every poll.
 #[test]
 fn a_poll_places_a_limited_number_of_incoming_messages() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 110, |session, name, size| {
             put_during_a_handler(session, name, size);
             measure(
@@ -99,7 +99,7 @@ fn a_poll_places_a_limited_number_of_incoming_messages() {
 
 #[test]
 fn incoming_messages_keep_their_order_across_polls() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[]);
         put_during_a_handler(&mut session, "line", 230);
         session.decline("'line', 'm231', 'c0', 'x'");
@@ -112,7 +112,7 @@ fn incoming_messages_keep_their_order_across_polls() {
 /// Five messages of 3 MB stay below 16 MiB, and the sixth passes it.
 #[test]
 fn a_poll_ends_at_16_mib_and_leases_only_what_it_returns() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[LINE, ACCOUNT]);
         let payload = "payload_text => repeat('x', 3000000)";
         let parts =
@@ -140,7 +140,7 @@ fn a_poll_ends_at_16_mib_and_leases_only_what_it_returns() {
 
 #[test]
 fn a_dead_letter_that_blocks_nothing_does_not_shorten_a_poll() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[SKIPPING_LINE]);
         session.dead_letter("'line', 'dead', 'c0', 'x'");
         session.run(&Ordering::Arrival.batch("put", "line", 1, 50, ALL));
@@ -150,7 +150,7 @@ fn a_dead_letter_that_blocks_nothing_does_not_shorten_a_poll() {
 
 #[test]
 fn a_take_does_not_read_dead_letters_that_block_nothing() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 25, |session, name, size| {
             session.run(&SKIPPING_LINE.replace("line", name));
             session.run(&format!(
@@ -169,7 +169,7 @@ fn a_take_does_not_read_dead_letters_that_block_nothing() {
 
 /// The first message is processed or skipped by itself, and a batch takes the others.
 fn assert_linear_batch(ordering: Ordering, is_stored: bool) {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Linear, 80, |session, name, size| {
             ordering.declare(session, name);
             session.run(&ordering.batch("put", name, 1, if is_stored { size + 1 } else { 1 }, ALL));
@@ -201,7 +201,7 @@ fn a_stored_or_new_batch_of_one_context_is_linear() {
 
 /// As the recipe does it: from the last message to the first, so that no skip releases the next one.
 fn assert_linear_skip(store: impl Fn(&mut Session, &str, u64) + Sync) {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Linear, 100, |session, name, size| {
             store(session, name, size);
             let skip = format!(
@@ -244,7 +244,7 @@ fn skipping_messages_that_wait_for_a_condition_is_linear() {
 /// A plan that read all index entries of the context would fetch no further row, and few pages.
 #[test]
 fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = QuietSession::new(edition);
         let [_, small, large] = [("warm", 20), ("small", 900), ("large", 9000)].map(|(name, size)| {
             Ordering::Position.declare(&mut session, name);
@@ -268,7 +268,7 @@ fn a_message_with_a_position_does_not_read_the_backlog_of_its_context() {
 #[test]
 fn retrying_all_dead_letters_is_linear() {
     let size = std::env::var("RETRIED").map_or(60, |it| it.parse().unwrap());
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for (ordering, per_context) in [
             (Ordering::Plain, 1),
             (Ordering::Conditions, 2),

@@ -1,6 +1,6 @@
 //! A context that waits for its own retry holds up no other context (G15).
 
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::{
     cost::{Growth, Ordering, assert_growth, measure},
     session::Session,
@@ -27,7 +27,7 @@ fn deliver(session: &mut Session, name: &str, context: &str, first: u64, last: u
 
 /// Runs a scenario with a session and the name of a stream, for each ordering of streams.
 fn for_each_stream(scenario: impl Fn(&mut Session, &str) + Sync) {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for (ordering, name) in [(Ordering::Arrival, "line"), (Ordering::Position, "account")] {
             let mut session = edition.session(&[]);
             ordering.declare(&mut session, name);
@@ -87,7 +87,7 @@ fn g15_contexts_share_what_a_poll_settles() {
 
 #[test]
 fn a_poll_shares_among_a_limited_number_of_contexts() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         assert_growth(edition, Growth::Constant, 110, |session, name, size| {
             Ordering::Arrival.declare(session, name);
             session.run(&Ordering::Arrival.batch("put", name, 1, size, 1));

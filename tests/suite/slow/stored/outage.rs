@@ -2,7 +2,7 @@
 
 use inbox_test_support::dump::SlowDump;
 
-use crate::editions::{EDITIONS, in_both_editions};
+use crate::editions::{EDITIONS, in_sampled_editions};
 use crate::session::{ACCOUNT, LINE, ORDER, Session, start_server};
 
 /// A consumer of each kind.
@@ -26,7 +26,7 @@ fn message(consumer: &str, n: u32) -> String {
 
 /// Runs a test for a consumer of each kind, in both editions. Their messages are gone afterwards.
 fn for_each_consumer(test: impl Fn(&mut Session, &str) + Sync) {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[LINE, ACCOUNT, ORDER]);
         for consumer in CONSUMERS {
             println!("{edition:?}, {consumer}");
@@ -114,7 +114,7 @@ fn postponing_uses_no_attempt_and_keeps_the_errors() {
 
 #[test]
 fn the_context_of_a_postponed_message_waits() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let skipping = LINE.replace("'line'", "'skipping', on_failure => 'skip'");
         let mut session = edition.session(&[LINE, ACCOUNT, ORDER, &skipping]);
         for consumer in ["line", "account", "order", "skipping"] {
@@ -132,7 +132,7 @@ fn the_context_of_a_postponed_message_waits() {
 /// A worker that stops calls it for the first row that it has not handled, or for all of them.
 #[test]
 fn a_delay_of_0_gives_the_rest_of_a_poll_back() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         for given_back in [2..=2, 2..=4] {
             let mut session = edition.session(&[LINE, ACCOUNT, ORDER]);
             for consumer in ["line", "account", "order"] {
@@ -193,7 +193,7 @@ fn postponing_never_changes_a_processed_message() {
 
 #[test]
 fn postponing_checks_its_arguments() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[ACCOUNT]);
         let call = |delay: &str| format!("SELECT inbox_postpone('billing', 'm', NULL, 'x'{delay})");
         session.expect_error(&call(""), "22004");
@@ -224,7 +224,7 @@ fn postponing_checks_its_arguments() {
 
 #[test]
 fn pause_and_resume_say_whether_they_changed_something() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[]);
         session.expect("SELECT inbox_resume('billing')", "f");
         pause(&mut session, "billing");
@@ -373,7 +373,7 @@ fn nothing_expires_because_of_a_pause() {
 
 #[test]
 fn an_instance_expires_again_after_a_pause() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[ORDER]);
         session.decline(&message("order", 2));
         pause(&mut session, "order");
@@ -389,7 +389,7 @@ fn an_instance_expires_again_after_a_pause() {
 
 #[test]
 fn a_pause_does_not_affect_the_lower_level() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[LINE, ACCOUNT]);
         for consumer in ["billing", "line", "account"] {
             pause(&mut session, consumer);
@@ -446,7 +446,7 @@ fn a_pause_survives_a_crash_and_a_dump() {
 
 #[test]
 fn operators_pause_and_consumers_postpone() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut owner = edition.session(&[LINE, ORDER]);
         let [mut consumer, mut operator, mut monitor] =
             ["consumer", "operator", "monitor"].map(|access| {

@@ -1,6 +1,6 @@
 //! What a poll reads does not grow with a backlog, or with the state of another consumer.
 
-use crate::editions::in_both_editions;
+use crate::editions::in_sampled_editions;
 use crate::{
     cost::{ALL, Cost, Growth, Ordering, assert_growth, measure},
     quiet::QuietSession,
@@ -8,7 +8,7 @@ use crate::{
 };
 
 fn assert_constant(size: u64, scenario: impl Fn(&mut QuietSession, &str, u64) -> Cost + Sync) {
-    in_both_editions(|edition| assert_growth(edition, Growth::Constant, size, &scenario));
+    in_sampled_editions(|edition| assert_growth(edition, Growth::Constant, size, &scenario));
 }
 
 fn poll(session: &mut QuietSession, name: &str, returns: u64) -> Cost {
@@ -40,7 +40,7 @@ fn a_poll_requeues_a_limited_number_of_retries() {
 
 #[test]
 fn retries_keep_their_order_across_polls_and_hold_no_other_context_back() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[]);
         due_retries(&mut session, "order", 250);
         session.put("'order', 'other', 'c1', 'x', 'order.step'");
@@ -94,7 +94,7 @@ fn a_poll_does_not_read_all_forced_messages_of_undeclared_types() {
 
 #[test]
 fn an_invalid_message_stays_in_its_sequence_if_another_declares_its_type() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = edition.session(&[]);
         Ordering::Conditions.declare(&mut session, "old");
         session.dead_letter("'old', 'm', 'c', 'x', type => 'new.step'");
@@ -175,7 +175,7 @@ const LEASE_JOBS: &str = "UPDATE job SET due = now() + '1 hour' WHERE id = ANY (
 /// Nothing can remove the index entries of processed messages while a snapshot sees them, in a queue table neither.
 #[test]
 fn under_an_old_snapshot_a_poll_reads_at_most_twice_as_much_as_a_queue_table() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = QuietSession::new(edition);
         session.run(JOBS);
         let mut report = session.another();
@@ -198,7 +198,7 @@ fn under_an_old_snapshot_a_poll_reads_at_most_twice_as_much_as_a_queue_table() {
 /// With contexts, a poll that finds messages searches twice.
 #[test]
 fn under_an_old_snapshot_a_poll_passes_the_old_entries_once() {
-    in_both_editions(|edition| {
+    in_sampled_editions(|edition| {
         let mut session = QuietSession::new(edition);
         Ordering::Arrival.declare(&mut session, "line");
         let mut report = session.another();
