@@ -9,7 +9,7 @@ use crate::{
     compare::{median_ratio, quantile},
     program::{
         Handler::{self, Bulk, Simple},
-        Program::{self, ByHand, Failing, Node, Python, Rust, Serial},
+        Program::{self, ByHand, Failing, Node, Python, Rust, Serial, Variant},
         build_packages,
     },
     server::Server,
@@ -62,6 +62,11 @@ const OTHERS: [(&str, Program, Inbox); 6] = [
 
 type Case = (Program, Handler, Inbox);
 
+const IN_BATCHES: [Case; 2] = [
+    (Variant("simple", "batches"), Simple, AgedSql),
+    (Variant("simple", "batches"), Simple, AgedExtension),
+];
+
 /// A measurement in progress. It prints each figure at once, because all take over twenty minutes.
 struct Run<'a> {
     server: &'a Server,
@@ -88,11 +93,12 @@ impl Run<'_> {
 
     /// The cases take turns, because the machine's speed varies.
     fn measure_round(&mut self) -> anyhow::Result<()> {
-        for (_, program, inbox) in HEADLINE.into_iter().chain(OTHERS) {
-            for case in [Simple, Bulk].map(|it| (program, it, inbox)) {
-                let rate = self.measure_rate(case)?;
-                self.rates.entry(case).or_default().push(rate);
-            }
+        let rows = HEADLINE.into_iter().chain(OTHERS);
+        let cases =
+            rows.flat_map(|(_, program, inbox)| [Simple, Bulk].map(|it| (program, it, inbox)));
+        for case in IN_BATCHES.into_iter().chain(cases) {
+            let rate = self.measure_rate(case)?;
+            self.rates.entry(case).or_default().push(rate);
         }
         Ok(())
     }
@@ -162,8 +168,10 @@ pub(crate) fn tables(server: &Server) -> anyhow::Result<String> {
         let [simple, bulk] = [Simple, Bulk].map(|it| run.rate_cell((program, it, inbox)));
         writeln!(text, "| {label} | {simple} | {bulk} |")?;
     }
+    let [sql, extension] = IN_BATCHES.map(|case| run.rate_cell(case));
     Ok(format!(
-        "{text}\nThe aged inbox has {millions:.0} million ids. At a `concurrency` of 1, the simple Rust service \
-         handles {serial:.0} messages a second with the extension.\n"
+        "{text}\nThe aged inbox has {millions:.0} million ids. There, with a `batch_size` of 50, the simple Rust service \
+         handles {sql} messages a second with `inbox.sql`, and {extension} with the extension. In the empty inbox, without \
+         batches and at a `concurrency` of 1, it handles {serial:.0} with the extension.\n"
     ))
 }
