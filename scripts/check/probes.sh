@@ -58,3 +58,7 @@ refuses "cargo before the set-up" "needs PostgreSQL and .*make setup PG=15" \
 mock pg_config 'echo PostgreSQL 17.7'
 PGRX_PG_CONFIG_PATH=pg_config CARGO_PKG_NAME=pgrx-pg-sys refuses "cargo with another major" "make setup PG=16" \
     scripts/lib/rustc.sh true --cfg 'feature="pg16"'
+
+mock apt-get 'echo "$@"; exit 100'
+mock apt-cache 'printf "headers | %s | archive Packages\n" 15.20-0 15.18-0'
+refuses "that the newest headers can be too new for the server" 'download headers=15.18-0' unpack_package headers "$mocks"

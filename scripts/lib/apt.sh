@@ -105,14 +105,16 @@ install_packages() (
         { tail -n 20 "$apt_dir/log" && false; }
 )
 
-# unpack_package PACKAGE FOLDER: needs no root, and installs nothing. Prefers the version of the installed server.
+# unpack_package PACKAGE FOLDER: needs no root, and installs nothing. Takes the version of the installed server, or else the
+# oldest one, because a library that was built with newer headers can need functions that the server lacks.
 unpack_package() (
     begin_apt || exit
     say "unpacking $1 into $2"
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
     cd "$folder" || exit
+    oldest=$(apt-cache "${apt[@]}" madison "$1" | awk '/ Packages$/ { version = $3 } END { print version }')
     apt-get "${apt[@]}" download "$1=$(installed_version "postgresql-$PG")" &>log ||
-        apt-get "${apt[@]}" download "$1" &>log || { cat log >&2 && exit 1; }
+        apt-get "${apt[@]}" download "$1=$oldest" &>log || { cat log >&2 && exit 1; }
     dpkg-deb --extract ./*.deb "$2"
 )

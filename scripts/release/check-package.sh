@@ -45,7 +45,7 @@ for file in "${wanted[@]}"; do
 done
 depends=$(dpkg-deb --field "$package" Depends)
 for dependency in "postgresql-$PG" libc6; do
-    grep -qE "(^|, )$dependency( |,|$)" <<<"$depends" || fail "the package does not depend on $dependency: $depends"
+    [[ ", $depends" == *", $dependency (>= "[0-9]* ]] || fail "the package does not depend on a version of $dependency: $depends"
 done
 say "the package has the extension, and depends on $depends"
 
@@ -55,7 +55,10 @@ printf '#!/bin/sh\nexit 101\n' | as_root tee "$debian$service_policy" >/dev/null
 as_root chmod +x "$debian$service_policy"
 as_root mkdir -p "$debian/etc/postgresql-common"
 say "create_main_cluster = false" | as_root tee "$debian/etc/postgresql-common/createcluster.conf" >/dev/null
-install_inside "postgresql-$PG"
+# The new Debian has no security updates, so its own Postgres can be older than the package allows.
+(cd "$debian/tmp" && apt-get -qq download "postgresql-$PG" "postgresql-client-$PG" libpq5)
+server_files=("$debian"/tmp/*.deb)
+install_inside "${server_files[@]#"$debian"}"
 as_root cp "$package" "$root/scripts/release/check-package-inside.sh" "$debian/tmp/"
 inside none /tmp/check-package-inside.sh "/tmp/$(basename "$package")" "$PG" "$(project_version)"
 [ -n "$release" ] || exit 0

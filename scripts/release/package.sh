@@ -68,6 +68,10 @@ package_extension() {
     is_debians_postgres ||
         fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $installed_pg_config"
     begin "postgresql-$PG-sequential-inbox"
+    # The library can need functions that an older minor release lacks. If it is preloaded, that server would not start.
+    local minor
+    minor=$(dpkg-query --show --showformat='${source:Upstream-Version}' "postgresql-$PG")
+    sed --in-place "s/@MINOR@/$minor/" "$build/debian/control.in"
     scripts/install-extension.sh release "$build"
     finish "${extension_crate[@]}"
 }
