@@ -34,8 +34,8 @@ contents=$(dpkg-deb --fsys-tarfile "$package" | tar --list)
 share=./usr/share/postgresql/$PG/extension
 wanted=("./usr/lib/postgresql/$PG/lib/$extension.so" "$share/$extension.control"
     "$share/$extension--$(project_version).sql")
-while read -r release _; do
-    wanted+=("$share/$extension--$release"{,"--$(project_version)"}.sql)
+while read -r older _; do
+    wanted+=("$share/$extension--$older"{,"--$(project_version)"}.sql)
 done < <(releases)
 for picture in docs/images/*.png; do
     wanted+=("./usr/share/doc/$name/$picture")
