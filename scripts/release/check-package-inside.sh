@@ -27,12 +27,17 @@ all_files() {
 as_postgres() { runuser -u postgres -- "$@"; }
 start() {
     as_postgres "$bin/pg_ctl" start --silent --wait --pgdata="$cluster" --log="$cluster/log" \
-        --options="-c listen_addresses='' -c unix_socket_directories='$cluster' $*" || {
+        --options="-c fsync=off -c listen_addresses='' -c unix_socket_directories='$cluster' $*" || {
         cat "$cluster/log"
         fail "the server does not start"
     }
 }
-stop() { as_postgres "$bin/pg_ctl" stop --silent --wait --mode=fast --pgdata="$cluster"; }
+stop() {
+    as_postgres "$bin/pg_ctl" stop --silent --wait --mode=fast --pgdata="$cluster" || {
+        cat "$cluster/log"
+        fail "the server does not stop"
+    }
+}
 sql() {
     local database=$1
     shift
