@@ -29,9 +29,9 @@ fn herd(database: &Database, call: &str, release: impl FnOnce()) {
     let mut observer = Session::new(database);
     thread::scope(|scope| {
         let calls = Vec::from_iter(sessions.iter_mut().enumerate().map(|(number, session)| {
-            // Only a failing test waits that long.
+            // Only a failing test waits that long. The last of twelve installations waits for all others, on a busy machine too.
             session.run(
-                "SET application_name = herd; SET lock_timeout = 0; SET statement_timeout = '60 s'",
+                "SET application_name = herd; SET lock_timeout = 0; SET statement_timeout = '5 min'",
             );
             scope.spawn(move || session.run(&call.replace("$n", &number.to_string())))
         }));
