@@ -2,10 +2,7 @@
 
 use std::{
     fs,
-    sync::{
-        LazyLock, OnceLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{LazyLock, OnceLock},
 };
 
 use inbox_test_support::Database;
@@ -31,7 +28,7 @@ pub fn start_cluster() -> Cluster {
     let cluster = Cluster::builder()
         .fsync(false)
         .setting("max_connections", "500")
-        // Each round of autovacuum starts a process for every database, and those of finished cases pile up.
+        // Each round of autovacuum starts a process for every database.
         .setting("autovacuum_naptime", "10min")
         .setting("log_line_prefix", "%d %p ")
         // For the fault `hanging_commit`.
@@ -66,14 +63,6 @@ pub fn log_of_sessions(database: &Database) -> Vec<(u32, String)> {
         .collect()
 }
 
-fn create_database(options: &str) -> Database {
-    static NUMBER: AtomicU32 = AtomicU32::new(1);
-    let name = format!("case_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
-    let create = format!("CREATE DATABASE {name} {options}");
-    cluster().sql("postgres", &create).unwrap();
-    Database::named(cluster(), &name)
-}
-
 /// A database for each edition, which is made when it is first needed.
 type Templates = [OnceLock<Database>; 2];
 
@@ -103,11 +92,10 @@ impl Edition {
 
     fn copy(self, templates: &Templates, encoding: &str) -> Database {
         let template = templates[self as usize].get_or_init(|| {
-            self.install(create_database(&format!(
-                "TEMPLATE template0 ENCODING {encoding}"
-            )))
+            let options = format!("TEMPLATE template0 ENCODING {encoding}");
+            self.install(Database::create(cluster(), &options))
         });
-        create_database(&format!("TEMPLATE {}", template.name()))
+        Database::create(cluster(), &format!("TEMPLATE {}", template.name()))
     }
 
     fn install(self, database: Database) -> Database {
