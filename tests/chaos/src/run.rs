@@ -53,12 +53,12 @@ pub fn run(options: &Options, runtime: Runtime) -> bool {
     run.outage(Duration::from_secs(options.outage));
     stop.store(true, Ordering::Relaxed);
     let sent = run.runtime.block_on(publishing).unwrap();
-    run.drain();
-
     let (ids, fates): (Vec<_>, Vec<_>) = sent.into_iter().map(|it| (it.id, it.fate)).unzip();
     let insert = "INSERT INTO sent SELECT * FROM unnest($1::text[], $2::text[])";
     let mut session = run.database.observer();
     session.execute(insert, &[&ids, &fates]).unwrap();
+
+    run.drain();
     run.report(ids.len())
 }
 
@@ -250,8 +250,8 @@ impl Run {
         self.cluster.start().unwrap();
     }
 
-    /// Waits until nothing is left in the queues and in the inbox. Gives up if something is stuck:
-    /// then the check finds it.
+    /// Waits until nothing is left in the queues, in the consumers and in the inbox. Gives up if something
+    /// is stuck or lost: then the check finds it.
     fn drain(&mut self) {
         let (mut left, mut since) = (0, Instant::now());
         while since.elapsed() < STUCK_AFTER {
@@ -280,8 +280,12 @@ impl Run {
 
     fn count_left(&self) -> i64 {
         let (queued, _) = self.look();
-        let stored = "SELECT count(*) FROM sequenced_message WHERE state <> 'SKIPPED'";
-        i64::from(queued) + self.database.value::<i64>(stored)
+        let unfinished = [
+            "SELECT count(*) FROM under_way",
+            "SELECT count(*) FROM sequenced_message WHERE state <> 'SKIPPED'",
+        ];
+        let unfinished = unfinished.map(|query| self.database.value::<i64>(query));
+        i64::from(queued) + unfinished.iter().sum::<i64>()
     }
 
     /// Kills the consumers.

@@ -14,11 +14,18 @@ CREATE TABLE effect (id text NOT NULL, context text NOT NULL, seen text[] NOT NU
 CREATE INDEX ON effect (id);
 CREATE INDEX ON effect (context);
 
+CREATE FUNCTION type_of(id text) RETURNS text
+RETURN CASE WHEN id LIKE 'plain/%' THEN 'plain' ELSE substring(id FROM '^[a-z]+/[0-9]+') END;
+
 CREATE VIEW unclaimed AS
 SELECT e.id FROM effect e
-WHERE NOT EXISTS (
-    SELECT FROM inbox_lookup(CASE WHEN e.id LIKE 'plain/%' THEN 'plain' ELSE substring(e.id FROM '^[a-z]+/[0-9]+') END, e.id) AS k
-    WHERE k.state IN ('CLAIMED', 'PROCESSED'));
+WHERE NOT EXISTS (SELECT FROM inbox_lookup(type_of(e.id), e.id) AS k WHERE k.state IN ('CLAIMED', 'PROCESSED'));
+
+-- The broker's count leaves out the messages that a consumer has received and is still working on. This view has them.
+CREATE VIEW under_way AS
+SELECT s.id FROM sent s
+WHERE NOT EXISTS (SELECT FROM effect e WHERE e.id = s.id)
+    AND NOT EXISTS (SELECT FROM inbox_lookup(type_of(s.id), s.id) AS k WHERE k.state IS NOT NULL);
 
 CREATE VIEW violation AS
 SELECT
@@ -30,8 +37,7 @@ SELECT
     format('%s (%s; the inbox has: %s %s)', s.id, s.fate, k.state, k.last_error) AS example
 FROM sent s
 CROSS JOIN LATERAL (SELECT count(*) AS effects FROM effect e WHERE e.id = s.id) AS e
-LEFT JOIN LATERAL inbox_lookup(
-    CASE WHEN s.id LIKE 'plain/%' THEN 'plain' ELSE substring(s.id FROM '^[a-z]+/[0-9]+') END, s.id) AS k ON true
+LEFT JOIN LATERAL inbox_lookup(type_of(s.id), s.id) AS k ON true
 WHERE (e.effects = 1 AND s.fate <> 'poison' AND k.state IN ('CLAIMED', 'PROCESSED')
     -- The test skips dead letters in the end, so that their successors can be processed.
     OR e.effects = 0 AND s.fate IN ('flaky', 'poison') AND k.state = 'SKIPPED'
