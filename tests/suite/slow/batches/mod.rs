@@ -27,7 +27,8 @@ const LONG: usize = 30;
 
 #[test]
 fn batches_of_inbox_sql_equal_single_calls() {
-    compare(include_str!("../../../../client/inbox.sql"));
+    let install = include_str!("../../../../client/inbox.sql");
+    compare(&Database::bare(), install);
 }
 
 fn seeds() -> usize {
@@ -35,8 +36,7 @@ fn seeds() -> usize {
     env::var("BATCH_SEEDS").map_or(default, |it| it.parse().unwrap())
 }
 
-fn compare(install: &str) -> Inbox {
-    let database = Database::bare();
+fn compare(database: &Database, install: &str) -> Inbox {
     database.execute(install);
     database.execute(include_str!("setup.sql"));
     let mut inbox = Inbox {
@@ -368,7 +368,8 @@ mod repeats {
 
     #[test]
     fn batches_of_the_extension_equal_single_calls() {
-        let mut inbox = compare("CREATE EXTENSION sequential_inbox");
+        let database = Database::bare();
+        let mut inbox = compare(&database, "CREATE EXTENSION sequential_inbox");
         // The single calls must have run the compiled take, too.
         inbox.rows("SELECT pg_stat_force_next_flush()").unwrap();
         let compiled = inbox.rows(
