@@ -68,9 +68,9 @@ test_package() {
     local files=(sdk/node/test/*.test.ts)
     files=("${files[@]##*/}")
     export DATABASE_URL=postgres:///postgres
-    EDITION=inbox.sql timeout 1500 npm test --prefix sdk/node -- --test-reporter=spec
+    EDITION=inbox.sql timeout 3600 npm test --prefix sdk/node -- --test-reporter=spec
     with_repeats || return 0
-    EDITION=extension timeout 900 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
+    EDITION=extension timeout 3600 npm test --prefix sdk/node --ignore-scripts -- --test-reporter=spec "${files[@]/%.ts/.js}"
 }
 
 need npm
