@@ -41,6 +41,7 @@ fn template(cluster: &Cluster, statements: &str) -> String {
         let draft = Database::bare_on(cluster);
         draft.execute(statements);
         let rename = format!("ALTER DATABASE {} RENAME TO {name}", draft.name());
+        drop(draft);
         server.execute(&rename);
     }
     name

@@ -49,7 +49,7 @@ impl Keeper {
                 let result = dump_while_packing(&cluster, &database)
                     .and_then(|dump| dump.restore(&copies).map_err(Failure::of_dump));
                 match result {
-                    Ok(copy) => findings.check(&copy),
+                    Ok(copy) => findings.check(&copies, &copy),
                     Err(Failure::Killed(_)) if !is_last => sleep(4 * PAUSE),
                     Err(Failure::Killed(error) | Failure::Violation(error)) => {
                         findings.violate(&error)
@@ -70,7 +70,7 @@ impl Keeper {
 }
 
 impl Findings {
-    fn check(&mut self, copy: &Database) {
+    fn check(&mut self, copies: &Cluster, copy: &Database) {
         let problem = "SELECT min(p) FROM (
             SELECT 'a dump has an effect without its claim: ' || id FROM unclaimed
             UNION ALL SELECT 'inbox_check() of a dump: ' || c FROM inbox_check() AS c) AS problems (p)";
@@ -78,6 +78,12 @@ impl Findings {
             self.violate(&problem);
         }
         self.restored += 1;
+        copies
+            .sql(
+                "postgres",
+                &format!("DROP DATABASE {} (FORCE)", copy.name()),
+            )
+            .unwrap();
     }
 
     fn violate(&mut self, problem: &str) {

@@ -2,7 +2,10 @@
 
 use std::{
     fs,
-    sync::{LazyLock, OnceLock},
+    sync::{
+        LazyLock, OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
 };
 
 use inbox_test_support::Database;
@@ -28,7 +31,7 @@ pub fn start_cluster() -> Cluster {
     let cluster = Cluster::builder()
         .fsync(false)
         .setting("max_connections", "500")
-        // Each round of autovacuum starts a process for every database.
+        // Each round of autovacuum starts a process for every database, and those of finished cases pile up.
         .setting("autovacuum_naptime", "10min")
         .setting("log_line_prefix", "%d %p ")
         // For the fault `hanging_commit`.
@@ -63,6 +66,14 @@ pub fn log_of_sessions(database: &Database) -> Vec<(u32, String)> {
         .collect()
 }
 
+fn create_database(options: &str) -> Database {
+    static NUMBER: AtomicU32 = AtomicU32::new(1);
+    let name = format!("case_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
+    let create = format!("CREATE DATABASE {name} {options}");
+    cluster().sql("postgres", &create).unwrap();
+    Database::named(cluster(), &name)
+}
+
 /// A database for each edition, which is made when it is first needed.
 type Templates = [OnceLock<Database>; 2];
 
@@ -92,10 +103,11 @@ impl Edition {
 
     fn copy(self, templates: &Templates, encoding: &str) -> Database {
         let template = templates[self as usize].get_or_init(|| {
-            let options = format!("TEMPLATE template0 ENCODING {encoding}");
-            self.install(Database::create(cluster(), &options))
+            self.install(create_database(&format!(
+                "TEMPLATE template0 ENCODING {encoding}"
+            )))
         });
-        Database::create(cluster(), &format!("TEMPLATE {}", template.name()))
+        create_database(&format!("TEMPLATE {}", template.name()))
     }
 
     fn install(self, database: Database) -> Database {

@@ -27,8 +27,7 @@ const LONG: usize = 30;
 
 #[test]
 fn batches_of_inbox_sql_equal_single_calls() {
-    let install = include_str!("../../../../client/inbox.sql");
-    compare(&Database::bare(), install);
+    compare(include_str!("../../../../client/inbox.sql"));
 }
 
 fn seeds() -> usize {
@@ -36,7 +35,8 @@ fn seeds() -> usize {
     env::var("BATCH_SEEDS").map_or(default, |it| it.parse().unwrap())
 }
 
-fn compare(database: &Database, install: &str) -> Inbox {
+fn compare(install: &str) -> Inbox {
+    let database = Database::bare();
     database.execute(install);
     database.execute(include_str!("setup.sql"));
     let mut inbox = Inbox {
@@ -368,8 +368,7 @@ mod repeats {
 
     #[test]
     fn batches_of_the_extension_equal_single_calls() {
-        let database = Database::bare();
-        let mut inbox = compare(&database, "CREATE EXTENSION sequential_inbox");
+        let mut inbox = compare("CREATE EXTENSION sequential_inbox");
         // The single calls must have run the compiled take, too.
         inbox.rows("SELECT pg_stat_force_next_flush()").unwrap();
         let compiled = inbox.rows(
