@@ -45,7 +45,7 @@ test: setup ## test the extension and the Rust client; run it before a pull requ
 test-pgrx: setup ## run cargo pgrx test, after installing cargo-pgrx
 	@scripts/test.sh pgrx
 
-test-more: setup ## run all other tests: Python, Node, Spring, brokers, the console and slow tests
+test-more: setup ## run the other tests of CI: Python, Node, Spring, brokers, the console and slow tests
 	@scripts/test.sh second
 
 # An unchanged file keeps its date, or cargo would compile the crates that include it again.
