@@ -30,7 +30,7 @@ long_tests=(
     {bulk,disruptions,edits,identify,mistakes,offsets,reading_on,rollout}::{node,python}
     # Rebalances of Node's Kafka client.
     inputs::node_outlives_a_long_rebalance subscriptions::node_
-    # Details of the console. Its other tests cover the repairs, and what a page may show.
+    # Details of the console. Its other tests cover the most common repairs, and what a page may show.
     everybody_can_use_it {began,buttons,causes,closing,compatibility,growth,source,truth}::
     trials::{each_outcome,ten_that_fail} protocol::{a_backlog,invalid_messages} outage::retrying_a_group
     skipped::an_operator_skips repairs::each_button_that_forces_many
