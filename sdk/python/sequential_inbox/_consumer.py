@@ -24,6 +24,7 @@ from ._workers.signals import stop_for_work
 from ._workers.workers import Process, Workers
 
 OPTIONS = [it.name for it in fields(Policy)]
+ARGUMENTS = [*OPTIONS, "pool", "engine"]
 
 
 class Parts:
@@ -65,22 +66,25 @@ class AnyStyle[Handler: AnyHandler](Policy[Handler], ABC):
 
     def __post_init__(self) -> None:
         super().__post_init__()
+        for it in fields(self):
+            if it.name in ARGUMENTS and isinstance(getattr(type(self), it.name, None), property):
+                raise TypeError(f"{it.name} is read only once, so it cannot be a property: make a consumer for each value")
         self._assemble()
 
     def _assemble(self) -> None:
         """The parts get a copy of the options. A reference to the consumer would be a cycle, and delay the end of its pool."""
         policy = Policy(**{it: getattr(self, it) for it in OPTIONS})
-        self._parts = Parts(policy, self._database(policy), self._style)
+        self._parts = Parts(policy, self._inbox_database(policy), self._style)
 
     @abstractmethod
-    def _database(self, policy: Policy[Any]) -> Database: ...
+    def _inbox_database(self, policy: Policy[Any]) -> Database: ...
 
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
         def __setattr__(self, name: str, value: object) -> None:
             """Passes a changed argument of the constructor on to the parts."""
             super().__setattr__(name, value)
-            if "_parts" in vars(self) and name in (*OPTIONS, "pool", "engine"):
+            if "_parts" in vars(self) and name in ARGUMENTS:
                 setattr(self._parts.policy if name in OPTIONS else self._parts.database, name, value)
 
     def __copy__(self) -> Self:

@@ -50,7 +50,7 @@ class Consumer(Blocking[Callable[[Connection[Any], Message], object]], WithPool)
             raise TypeError("an AsyncConnectionPool needs an AsyncConsumer")
         check_driver("psycopg")
 
-    def _database(self, policy: Policy[Any]) -> Database:
+    def _inbox_database(self, policy: Policy[Any]) -> Database:
         return Pool(self.pool, policy)
 
 
@@ -68,7 +68,7 @@ class AsyncConsumer(Async[Callable[[AsyncConnection[Any], Message], Awaitable[ob
             raise TypeError("an AsyncConsumer needs an AsyncConnectionPool")
         check_driver("psycopg")
 
-    def _database(self, policy: Policy[Any]) -> Database:
+    def _inbox_database(self, policy: Policy[Any]) -> Database:
         return AsyncPool(self.pool, policy)
 
 

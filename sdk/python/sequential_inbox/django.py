@@ -80,7 +80,7 @@ class Consumer(Blocking[Callable[[Message], object]]):
             )
         super().work(concurrency, stop)
 
-    def _database(self, policy: Policy[Any]) -> Database:
+    def _inbox_database(self, policy: Policy[Any]) -> Database:
         return _DefaultDatabase(policy)
 
 

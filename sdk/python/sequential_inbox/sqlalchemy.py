@@ -47,7 +47,7 @@ class Consumer[Source: Engine | sessionmaker[Any] = Engine](
         check_driver(engine.driver)
         limit_logins(engine)
 
-    def _database(self, policy: Policy[Any]) -> Database:
+    def _inbox_database(self, policy: Policy[Any]) -> Database:
         return _Engine(self.engine, policy)
 
 
@@ -67,7 +67,7 @@ class AsyncConsumer[Source: AsyncEngine | async_sessionmaker[Any] = AsyncEngine]
         private.check(engine.driver)
         check_driver(engine.driver)
 
-    def _database(self, policy: Policy[Any]) -> Database:
+    def _inbox_database(self, policy: Policy[Any]) -> Database:
         return _AsyncEngine(self.engine, policy)
 
 

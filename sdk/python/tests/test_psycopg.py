@@ -271,6 +271,21 @@ def test_a_change_of_a_copy_leaves_the_original_as_it_is() -> None:
     assert ledger() == ["new", "b"]
 
 
+@mark.parametrize(("name", "value"), [("pool", pool), ("max_attempts", 3)])
+def test_an_argument_cannot_be_a_property(name: str, value: object) -> None:
+    per_tenant = type("PerTenant", (Consumer,), {name: property(lambda _: value, lambda *_: None)})
+    with raises(TypeError, match=f"{name} is read only once"):
+        per_tenant(pool, "plain", book)
+
+
+def test_a_subclass_can_have_a_database_and_an_engine_of_its_own() -> None:
+    class Orders(Consumer):
+        _database = "orders"
+        engine = property(lambda _: "templates")
+
+    assert Orders(pool, "plain", book).process(Message("m")) == "processed"
+
+
 def test_a_consumer_that_is_dropped_frees_its_pool_at_once() -> None:
     """If the pool ended only with the interpreter, it could not join its threads, and would print an error."""
     gc.disable()
