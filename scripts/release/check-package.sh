@@ -56,7 +56,7 @@ as_root chmod +x "$debian$service_policy"
 as_root mkdir -p "$debian/etc/postgresql-common"
 say "create_main_cluster = false" | as_root tee "$debian/etc/postgresql-common/createcluster.conf" >/dev/null
 # The new Debian has no security updates, so its own Postgres can be older than the package allows.
-(cd "$debian/tmp" && apt-get -qq download "postgresql-$PG" "postgresql-client-$PG" libpq5)
+(begin_apt && cd "$debian/tmp" && apt-get "${apt[@]}" -q download "postgresql-$PG" "postgresql-client-$PG" libpq5)
 server_files=("$debian"/tmp/*.deb)
 install_inside "${server_files[@]#"$debian"}"
 as_root cp "$package" "$root/scripts/release/check-package-inside.sh" "$debian/tmp/"

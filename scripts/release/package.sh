@@ -68,9 +68,9 @@ package_extension() {
     is_debians_postgres ||
         fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $installed_pg_config"
     begin "postgresql-$PG-sequential-inbox"
-    # The library can need functions that an older minor release lacks. If it is preloaded, that server would not start.
+    # The library can need functions that are as new as its headers. If it is preloaded, an older server would not start.
     local minor
-    minor=$(dpkg-query --show --showformat='${source:Upstream-Version}' "postgresql-$PG")
+    minor=$(sed -En 's/^#define PG_VERSION "([0-9.]+).*/\1/p' "$("$PG_CONFIG" --includedir-server)/pg_config.h")
     sed --in-place "s/@MINOR@/$minor/" "$build/debian/control.in"
     scripts/install-extension.sh release "$build"
     finish "${extension_crate[@]}"
