@@ -1,9 +1,11 @@
 //! The server, and a database for each test.
 
 use std::{
-    fs,
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{Read, Seek, SeekFrom},
     sync::{
-        LazyLock, OnceLock,
+        LazyLock, Mutex, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
 };
@@ -45,6 +47,10 @@ pub fn start_cluster() -> Cluster {
     cluster
 }
 
+/// How long the server's log was when each database was created. The cases that measure time read the log in a loop, and
+/// would be late if they also read the statements of all earlier cases.
+static LOG_STARTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
+
 /// Returns what the server has logged for this database.
 pub fn server_log(database: &Database) -> Vec<String> {
     let lines = log_of_sessions(database).into_iter();
@@ -53,10 +59,12 @@ pub fn server_log(database: &Database) -> Vec<String> {
 
 /// Does the same, with the process id of each line's session.
 pub fn log_of_sessions(database: &Database) -> Vec<(u32, String)> {
-    let (log, prefix) = (
-        fs::read(cluster().log_path()).unwrap(),
-        format!("{} ", database.name()),
-    );
+    let start = LOG_STARTS.lock().unwrap().get(database.name()).copied();
+    let mut file = File::open(cluster().log_path()).unwrap();
+    file.seek(SeekFrom::Start(start.unwrap_or(0))).unwrap();
+    let mut log = Vec::new();
+    file.read_to_end(&mut log).unwrap();
+    let prefix = format!("{} ", database.name());
     // A statement can have several lines, and only the first has the prefix.
     let log = String::from_utf8_lossy(&log).replace("\n\t", " ");
     let lines = log.lines().filter_map(|line| line.strip_prefix(&prefix));
@@ -71,6 +79,8 @@ fn create_database(options: &str) -> Database {
     let name = format!("case_{}", NUMBER.fetch_add(1, Ordering::Relaxed));
     let create = format!("CREATE DATABASE {name} {options}");
     cluster().sql("postgres", &create).unwrap();
+    let start = fs::metadata(cluster().log_path()).unwrap().len();
+    LOG_STARTS.lock().unwrap().insert(name.clone(), start);
     Database::named(cluster(), &name)
 }
 
