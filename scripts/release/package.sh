@@ -68,7 +68,7 @@ package_extension() {
     is_debians_postgres ||
         fail "the package needs the paths of Debian's Postgres $PG, but make setup has found $installed_pg_config"
     begin "postgresql-$PG-sequential-inbox"
-    # The library can need functions that are as new as its headers. If it is preloaded, an older server would not start.
+    # A server that is older than the headers can lack functions that the library needs, and then cannot preload it.
     local minor
     minor=$(sed -En 's/^#define PG_VERSION "([0-9.]+).*/\1/p' "$("$PG_CONFIG" --includedir-server)/pg_config.h")
     sed --in-place "s/@MINOR@/$minor/" "$build/debian/control.in"
